@@ -37,6 +37,8 @@ pub(crate) enum HandlerError {
     Unreadable(PathBuf, std::io::Error),
     #[error("{0} has no program in it")]
     EmptyDir(PathBuf),
+    #[error("{0} has more than {1} programs in it; remove or combine some")]
+    TooManyPrograms(PathBuf, usize),
     #[error("{0} was still running after {1:?}")]
     Timeout(PathBuf, Duration),
     #[error("{0}: {1}")]
@@ -81,8 +83,11 @@ fn list_programs(path: &Path) -> Result<Vec<PathBuf>, HandlerError> {
         .flatten()
         .map(|e| e.path())
         .filter(is_executable)
-        .take(MAX_HANDLER_PROGRAMS)
+        .take(MAX_HANDLER_PROGRAMS + 1)
         .collect();
+    if found.len() > MAX_HANDLER_PROGRAMS {
+        return Err(HandlerError::TooManyPrograms(path.to_owned(), MAX_HANDLER_PROGRAMS));
+    }
     found.sort();
     if found.is_empty() {
         return Err(HandlerError::EmptyDir(path.to_owned()));
@@ -115,4 +120,23 @@ pub(crate) async fn run_program(
     } else {
         ProgramError::Failed { last_line: last, status: code }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directory_with_too_many_programs_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let add_program = |n: usize| {
+            std::os::unix::fs::symlink("/bin/sh", dir.path().join(n.to_string())).unwrap();
+        };
+        for n in 0..MAX_HANDLER_PROGRAMS {
+            add_program(n);
+        }
+        assert_eq!(list_programs(dir.path()).unwrap().len(), MAX_HANDLER_PROGRAMS);
+        add_program(MAX_HANDLER_PROGRAMS);
+        assert!(matches!(list_programs(dir.path()), Err(HandlerError::TooManyPrograms(..))));
+    }
 }

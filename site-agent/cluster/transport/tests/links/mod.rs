@@ -58,6 +58,7 @@ fn cut_path_fails_over_and_fails_back_once_stable() {
 fn one_way_path_is_distinguished_from_dead_path() {
     let mut net = SimNetwork::new(3, 1);
     net.run_for(1_000);
+    let cut_at = net.now;
     net.delivery_filter = Box::new(|f| (f.from, f.to) != (1, 2) && f.from != 3);
     net.run_for(1_000);
     assert_eq!(net.reachability(1, 2), Reachability::ReceiveOnly);
@@ -68,7 +69,7 @@ fn one_way_path_is_distinguished_from_dead_path() {
         .reachability_changes
         .iter()
         .find(|(_, peer, r)| (*peer, *r) == (1, Reachability::Unreachable));
-    assert!(detected.unwrap().0.duration_since(net.now) < Duration::from_millis(600));
+    assert!(detected.unwrap().0.duration_since(cut_at) <= Duration::from_millis(600));
 }
 
 #[test]

@@ -291,10 +291,7 @@ mod tests {
         assert!(count == TICKETS_PER_PAGE && page.contains("1 to 50 of 1000"), "{page}");
         assert!(page.contains("href=\"?from=50\""), "{page}");
         let (count, page) = rows(&ViewOptions::default().with_offset(990));
-        assert!(
-            count == TICKETS_PER_PAGE && page.contains("951 to 1000 of 1000") || count == 10,
-            "{page}"
-        );
+        assert!(count == TICKETS_PER_PAGE && page.contains("951 to 1000 of 1000"), "{page}");
         let (count, page) = rows(&ViewOptions::default().with_filter("nothing"));
         assert!(count == 0 && page.contains("No ticket matches the filter."), "{page}");
     }

@@ -14,7 +14,7 @@ use super::CassetteKey;
 
 const FORMAT_VERSION: u32 = 1;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cassette {
     version: u32,
@@ -58,6 +58,12 @@ pub enum CassetteError {
     Json(#[from] serde_json::Error),
     #[error("unsupported cassette version {0}")]
     UnsupportedVersion(u32),
+}
+
+impl Default for Cassette {
+    fn default() -> Self {
+        Self { version: FORMAT_VERSION, tracks: Vec::new() }
+    }
 }
 
 impl Cassette {
@@ -110,8 +116,7 @@ struct RecorderState {
 
 impl Recorder {
     pub fn new() -> Self {
-        let cassette = Cassette { version: FORMAT_VERSION, tracks: Vec::new() };
-        Self(Arc::new(Mutex::new(RecorderState { cassette, last_power_command: String::new() })))
+        Self::default()
     }
 
     pub fn cassette(&self) -> Cassette {
@@ -141,5 +146,11 @@ mod tests {
         for text in ["", "{}", r#"{"version":2,"tracks":[]}"#, r#"{"version":1,"tracks":[1]}"#] {
             assert!(Cassette::from_json(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn default_recorder_writes_a_readable_cassette() {
+        let cassette = Recorder::default().cassette();
+        assert_eq!(Cassette::from_json(&cassette.to_json()).unwrap(), cassette);
     }
 }

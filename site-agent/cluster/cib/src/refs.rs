@@ -9,7 +9,7 @@ use crate::format;
 use crate::ids::IdIndex;
 use crate::schema::{Problem, ProblemKind, Severity};
 use crate::xml::{Document, Element};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The kind of element that a reference must point to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -236,10 +236,25 @@ impl<'a> ReferenceChecker<'_, 'a> {
                 }
             }
         };
-        if circular {
+        if circular || (element.name() == "rule" && self.rule_includes(value, element)) {
             let message = format!("id-ref={value:?} leads back to itself");
             self.add_error(element, message, "refer to an element that has the content".to_owned());
         }
+    }
+
+    /// Returns `true` if the rule contains `reference`, directly or through other references.
+    fn rule_includes(&self, rule_id: &str, reference: Element<'_>) -> bool {
+        let (mut pending, mut visited) = (vec![rule_id], BTreeSet::new());
+        while let Some(id) = pending.pop() {
+            let Some(rule) = self.ids.get_by_name_and_id("rule", id) else { continue };
+            if visited.insert(id) {
+                if rule.descendants().any(|nested| nested == reference) {
+                    return true;
+                }
+                pending.extend(rule.descendants().filter_map(|nested| nested.attr("id-ref")));
+            }
+        }
+        false
     }
 
     /// Each device of a `fencing-level` must be a primitive of class stonith.
@@ -367,5 +382,17 @@ mod tests {
             );
             assert!(messages.iter().all(|problem| problem.contains("line 4: ")), "{messages:?}");
         }
+    }
+
+    #[test]
+    fn rules_that_include_each_other_are_reported() {
+        let messages = reference_messages(
+            WEB_PRIMITIVE,
+            "<constraints><rsc_location id='l' rsc='web'><rule id-ref='a'/>
+<rule id='a'><rule id-ref='b'/></rule><rule id='b'><rule id-ref='a'/></rule>
+</rsc_location></constraints>",
+        );
+        assert_eq!(messages.len(), 2, "{messages:?}");
+        assert!(messages.iter().all(|message| message.contains("leads back to itself")));
     }
 }

@@ -58,17 +58,28 @@ pub struct RuleContext<'s> {
 }
 
 impl RuleContext<'_> {
-    /// Follows an `id-ref`. A dangling reference evaluates to `false`.
+    /// Follows an `id-ref`. A dangling or circular reference evaluates to `false`.
     pub fn evaluate_rule<'a>(&self, rule: Element<'a>, ids: &IdIndex<'a>) -> bool {
-        let Some(rule) = ids.resolve_ref(rule) else {
+        self.evaluate_nested_rule(rule, ids, &[])
+    }
+
+    fn evaluate_nested_rule<'a>(
+        &self,
+        rule: Element<'a>,
+        ids: &IdIndex<'a>,
+        ancestors: &[Element<'a>],
+    ) -> bool {
+        let Some(rule) = ids.resolve_ref(rule).filter(|rule| !ancestors.contains(rule)) else {
             return false;
         };
+        let mut path = ancestors.to_vec();
+        path.push(rule);
         let is_or = rule.attr("boolean-op").is_some_and(|op| op.eq_ignore_ascii_case("or"));
         let mut conditions = rule.children();
         if is_or {
-            conditions.any(|condition| self.evaluate_condition(condition, ids))
+            conditions.any(|condition| self.evaluate_condition(condition, ids, &path))
         } else {
-            conditions.all(|condition| self.evaluate_condition(condition, ids))
+            conditions.all(|condition| self.evaluate_condition(condition, ids, &path))
         }
     }
 
@@ -90,9 +101,14 @@ impl RuleContext<'_> {
         out
     }
 
-    fn evaluate_condition<'a>(&self, condition: Element<'a>, ids: &IdIndex<'a>) -> bool {
+    fn evaluate_condition<'a>(
+        &self,
+        condition: Element<'a>,
+        ids: &IdIndex<'a>,
+        ancestors: &[Element<'a>],
+    ) -> bool {
         match condition.name() {
-            "rule" => self.evaluate_rule(condition, ids),
+            "rule" => self.evaluate_nested_rule(condition, ids, ancestors),
             "expression" => self.evaluate_attribute_expression(condition).unwrap_or(false),
             "date_expression" => self.evaluate_date_expression(condition).unwrap_or(false),
             "op_expression" => self.evaluate_op_expression(condition).unwrap_or(false),

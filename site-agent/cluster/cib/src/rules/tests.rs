@@ -178,3 +178,10 @@ fn pattern_captures_expand_in_attribute_names() {
     assert!(evaluate(text, &context));
     assert_eq!(context.expand_captures("%0/%2%x"), "web-7/%x");
 }
+
+#[test]
+fn circular_reference_is_false() {
+    let context = RuleContext::default();
+    assert!(!evaluate("<rule id='a'><rule id-ref='a'/></rule>", &context));
+    assert!(evaluate("<rule id='a'/><rule id-ref='a'/><rule id-ref='a'/>", &context));
+}

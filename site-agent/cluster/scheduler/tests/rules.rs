@@ -647,3 +647,14 @@ value="true"/></meta_attributes></primitive>"#;
     let stop = "stop a on n1 (moved live: it runs on n2 by then)";
     assert_eq!(descriptions, ["migrate a on n1 to n2", "take a over on n2 from n1", stop]);
 }
+
+#[test]
+fn rules_see_the_site_name_of_a_node() {
+    let location = "<rsc_location id='l' rsc='a'><rule id='r' score='10'>
+<expression id='e' attribute='#site-name' operation='eq' value='east'/></rule></rsc_location>";
+    let node = "uname='n2'><instance_attributes id='i'>
+<nvpair id='s' name='site-name' value='east'/></instance_attributes></node>";
+    let cib = two_node_cib(&no_fencing_option(), &primitive_xml("a"), location, ["", ""], &[]);
+    let outcome = simulate(cib.replace(r#"uname="n2"/>"#, node), &[]);
+    assert!(outcome.stdout.contains("Started n2"), "{}", outcome.stdout);
+}

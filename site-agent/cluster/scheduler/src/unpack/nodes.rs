@@ -153,6 +153,11 @@ impl<'a> UnpackedCluster<'a> {
                 node.utilization.insert(name, values::parse_leading_integer(value).unwrap_or(0));
             }
         }
+        let site =
+            node.attributes.get("site-name").or_else(|| node.attributes.get("#cluster-name"));
+        if let Some(site) = site.cloned() {
+            node.attributes.insert("#site-name", site);
+        }
         let (name, id) = (node.name.to_string(), node.id.to_string());
         let ix = self.nodes.push(node);
         self.status.nodes.push(NodeStatus { unclean, ..NodeStatus::default() });
@@ -176,10 +181,6 @@ impl<'a> UnpackedCluster<'a> {
         set("#is_dc", if node.is_dc { "true" } else { "false" }.into());
         if let Some(name) = self.options.raw.get("cluster-name") {
             set("#cluster-name", Cow::Borrowed(name));
-        }
-        let site = node.attributes.get("site-name").cloned();
-        if let Some(site) = site {
-            node.attributes.insert("#site-name", site);
         }
     }
 

@@ -9,6 +9,7 @@ use std::fmt::Write as _;
 
 use serde_json::json;
 use tierce_cib::ids::IdIndex;
+use tierce_cib::values::parse_bool;
 use tierce_cib::views::constraints::{
     ConstraintSpec, ConstraintTarget, Operands, ResourceRef, ResourceSet, parse_constraints,
     tag_members,
@@ -201,7 +202,7 @@ impl<'a> DotWriter<'_, 'a> {
     fn write_set_edges(&mut self, sets: &[ResourceSet<'a>], style: &str, ordered: bool) {
         let mut predecessors: Vec<&'a str> = Vec::new();
         for set in sets {
-            let sequential = set.element.attr("sequential") != Some("false");
+            let sequential = set.element.attr("sequential").and_then(parse_bool) != Some(false);
             if sequential {
                 for pair in set.members.windows(2) {
                     self.connect_resources(pair[0], pair[1], style);

@@ -232,8 +232,9 @@ impl<'a> TeardownGraph<'_, 'a> {
                 self.add_ordered_pair(*first, then, symmetrical);
             }
             Operands::Sets(sets) => {
-                for sequential in
-                    sets.iter().filter(|s| s.element.attr("sequential") != Some("false"))
+                for sequential in sets
+                    .iter()
+                    .filter(|s| s.element.attr("sequential").and_then(parse_bool) != Some(false))
                 {
                     members_of(sequential)
                         .windows(2)

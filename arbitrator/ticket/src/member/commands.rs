@@ -438,15 +438,18 @@ impl Member {
                 self.commands.appended.push(appended);
                 continue;
             }
-            let outcome = if appended.index < entry.index || appended.raft_term != entry.raft_term {
+            let outcome = if appended.index < entry.index {
+                // The snapshot that skipped the entry may or may not include the command.
+                Outcome::Unknown { reason: "a snapshot replaced the command's entry".to_owned() }
+            } else if appended.raft_term == entry.raft_term {
+                outcome_from_events(entry, events)
+            } else {
                 let remedy = remedy!("check the current state, then try again");
                 Outcome::Refused(build_refusal(
                     RefusalCode::WrongState,
                     "another leader took over and discarded the command",
                     remedy,
                 ))
-            } else {
-                outcome_from_events(entry, events)
             };
             self.finish_command(appended.origin, outcome);
         }

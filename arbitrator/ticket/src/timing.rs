@@ -270,15 +270,6 @@ impl Timing {
             "raise T, or renew more often (smaller P)",
         );
         require(
-            self.tolerated_losses >= 3,
-            "I3",
-            "at least three losses are tolerated",
-            ("3", Duration::from_secs(3)),
-            "at most",
-            ("k", Duration::from_secs(self.tolerated_losses.into())),
-            "set losses to 3 or more",
-        );
-        require(
             !self.renew_interval.is_zero(),
             "I3",
             "renewals have a period",
@@ -305,7 +296,24 @@ impl Timing {
             ("election", self.election_timeout),
             "raise the election time",
         );
+        if let Some(violation) = self.loss_count_violation() {
+            let index = violations.partition_point(|other| other.rule != "I5");
+            violations.insert(index, violation);
+        }
         if violations.is_empty() { Ok(()) } else { Err(violations) }
+    }
+
+    fn loss_count_violation(&self) -> Option<TimingViolation> {
+        (self.tolerated_losses < 3).then(|| TimingViolation {
+            rule: "I3".to_owned(),
+            purpose: "at least three losses are tolerated".to_owned(),
+            left_formula: "minimum".to_owned(),
+            left_value: "3".to_owned(),
+            relation: "at most".to_owned(),
+            right_formula: "k".to_owned(),
+            right_value: self.tolerated_losses.to_string(),
+            hint: "set losses to 3 or more".to_owned(),
+        })
     }
 }
 
@@ -349,5 +357,13 @@ mod tests {
             let voter_real = t.promise.as_secs_f64() / (1.0 + rho);
             assert!(holder_real < voter_real, "{p}: {holder_real} >= {voter_real}");
         }
+    }
+
+    #[test]
+    fn loss_count_is_printed_without_a_unit() {
+        let mut timing = Profile::ALL[0].timing();
+        timing.tolerated_losses = 2;
+        let message = timing.validate().unwrap_err()[0].to_string();
+        assert!(message.contains("minimum = 3 is not at most k = 2;"), "{message}");
     }
 }

@@ -315,7 +315,7 @@ impl Host {
         }
         let certificate = self.link.add_tenant(&options.pki_dir, options.quota)?;
         if certificate.identity != *identity {
-            let _ = self.link.remove_tenant(&identity.tenant);
+            let _ = self.link.remove_tenant(&certificate.identity.tenant);
             return Err(HostError::CertificateMismatch {
                 dir: options.pki_dir.clone(),
                 found: certificate.identity.to_uri(),

@@ -80,13 +80,21 @@ impl SessionHandle {
     /// Tells the peer not to use the path, and holds the session down. A site does this when it has
     /// lost its ticket.
     pub fn set_path_down(&self) {
-        self.desired_state.send_replace(DesiredState::Down);
+        self.request_state(DesiredState::Down);
     }
 
     /// Undoes `set_path_down`. The session comes up within one to three seconds.
     pub fn set_path_up(&self) {
+        self.request_state(DesiredState::Up);
+    }
+
+    /// Keeps a pending termination, because `shutdown` would otherwise wait forever.
+    fn request_state(&self, state: DesiredState) {
         self.desired_state.send_if_modified(|desired| {
-            std::mem::replace(desired, DesiredState::Up) != DesiredState::Up
+            if *desired == DesiredState::Terminated {
+                return false;
+            }
+            std::mem::replace(desired, state) != state || state == DesiredState::Down
         });
     }
 

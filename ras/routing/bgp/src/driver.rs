@@ -429,7 +429,7 @@ impl Driver {
             }
             let previous_len = status.anomalies.len();
             for finding in anomalies {
-                if previous_len < MAX_ANOMALIES && !status.anomalies.contains(&finding) {
+                if status.anomalies.len() < MAX_ANOMALIES && !status.anomalies.contains(&finding) {
                     status.anomalies.push(finding);
                 }
             }

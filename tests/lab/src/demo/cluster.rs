@@ -419,7 +419,7 @@ impl DemoCluster {
         }
         self.children.clear();
         // By design, guards and services outlive a killed agent.
-        kill_demo_processes(&self.dir);
+        kill_demo_processes(&self.dir, std::process::id());
     }
 }
 
@@ -477,14 +477,14 @@ pub(super) fn run_reaper(owner: i32, marker: &Path) {
     while !find_demo_processes(dir).is_empty() && Instant::now() < deadline {
         std::thread::sleep(OWNER_POLL_INTERVAL);
     }
-    kill_demo_processes(dir);
+    kill_demo_processes(dir, owner.cast_unsigned());
     if marker.ends_with(REMOVE_MARKER) {
         let _ = fs::remove_dir_all(dir);
     }
 }
 
 /// Retries for at most one second, then removes the sites' cgroups.
-fn kill_demo_processes(dir: &Path) {
+fn kill_demo_processes(dir: &Path, owner: u32) {
     let deadline = Instant::now() + Duration::from_secs(1);
     loop {
         let remaining = find_demo_processes(dir);
@@ -501,7 +501,7 @@ fn kill_demo_processes(dir: &Path) {
     for site in SITES {
         let registry = Registry::new(&dir.join(site).to_string_lossy());
         let _ = registry.purge(); // the registry exists only under root
-        Replica::for_ticket_store(registry, TICKET_PREFIX).remove_cgroups();
+        Replica::for_ticket_store(registry, &format!("{TICKET_PREFIX}-{owner}")).remove_cgroups();
     }
 }
 

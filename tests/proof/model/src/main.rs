@@ -114,7 +114,8 @@ fn check_mutants(mutants: &[Mutant], options: SearchOptions, print_trace: bool) 
     let mut survived = 0;
     for mutant in mutants {
         let report = mutant.detecting_scope().check(Some(*mutant), options);
-        let failure = report.failures.first();
+        // A timeout or missing coverage has no counterexample, and does not detect the mutant.
+        let failure = report.failures.iter().find(|(_, trace)| !trace.is_empty());
         println!(
             "{:<24} {:<14} {:<17} {:>9} states {:>6.1} s  {}",
             mutant.cli_name(),

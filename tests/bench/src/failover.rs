@@ -238,15 +238,13 @@ fn measure_booth(
             SiteFault::Isolate => booth.net().isolate(0),
             SiteFault::PowerOff => booth.power_off(0),
         }
-        match writes.wait_for_grant(options.expire * 2 + TAKEOVER_TIMEOUT) {
-            Some(write) => granted.push(write.started_at.ms_since(fault_at)),
-            None => eprintln!("   booth {} {n}: no takeover", fault.label()),
-        }
-        eprintln!(
-            "   booth {} {n}: granted {:.1} ms",
-            fault.label(),
-            granted.last().unwrap_or(&-1.0)
-        );
+        let Some(write) = writes.wait_for_grant(options.expire * 2 + TAKEOVER_TIMEOUT) else {
+            eprintln!("   booth {} {n}: no takeover", fault.label());
+            continue;
+        };
+        let elapsed_ms = write.started_at.ms_since(fault_at);
+        eprintln!("   booth {} {n}: granted {elapsed_ms:.1} ms", fault.label());
+        granted.push(elapsed_ms);
     }
     Ok(granted)
 }

@@ -658,3 +658,13 @@ fn rules_see_the_site_name_of_a_node() {
     let outcome = simulate(cib.replace(r#"uname="n2"/>"#, node), &[]);
     assert!(outcome.stdout.contains("Started n2"), "{}", outcome.stdout);
 }
+
+#[test]
+fn a_failed_probe_uses_its_own_on_fail() {
+    let resource = "<primitive id='a' class='ocf' provider='pacemaker' type='Dummy'><operations>
+<op id='p' name='monitor' interval='0' on-fail='block'/></operations></primitive>";
+    let (failed, stopped) = (history_xml("a", &[("monitor", 1, 7)]), stopped_history("a"));
+    let cib = two_node_cib(&no_fencing_option(), resource, "", [&failed, &stopped], &[]);
+    let actions = executed_actions(&simulate(cib, &[]));
+    assert!(actions.iter().all(|action| !action.contains("a stop")), "{actions:?}");
+}

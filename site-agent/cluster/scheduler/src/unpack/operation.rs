@@ -56,7 +56,12 @@ impl<'a> Facts<'a> {
         {
             timeout = values::parse_duration_ms(value).unwrap_or(20_000);
         }
-        let on_fail = self.resolve_on_fail(rsc, task, interval, &meta);
+        // A probe takes `on-fail` from its own `op`, but never from a recurring monitor.
+        let probe_meta = config
+            .filter(|c| probe && c.enabled)
+            .map(|c| self.op_meta(rsc, name, interval, Some(c.xml)));
+        let on_fail =
+            self.resolve_on_fail(rsc, task, interval, probe_meta.as_ref().unwrap_or(&meta));
         OpOptions {
             on_fail,
             timeout,

@@ -1,9 +1,9 @@
 //! The tenant commands. They use the daemon's socket if it runs, and the directory otherwise.
 //!
 //! In both cases the command itself prepares a new tenant, because joining waits on the network for
-//! seconds and should not occupy the daemon. Root does all of this as the owner of the directory.
-//! So an unprivileged daemon can read what was added, and cannot trick root into touching other
-//! files.
+//! seconds and should not occupy the daemon. When root runs a command, it acts as the owner of the
+//! data directory. So an unprivileged daemon can read what was added, and cannot use symlinks to
+//! trick root into touching other files.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -14,16 +14,16 @@ use tierce_link::{CertInfo, JoinString, Role, Tenant, join};
 
 use crate::client;
 use crate::data_dir::{
-    DataDir, LockHolder, LockStatus, MemberFiles, Quota, load_arbitrator_certificate,
+    CredentialFiles, DataDir, LockHolder, LockStatus, Quota, load_arbitrator_certificate,
 };
 use crate::fault_isolation::ArbitratorError;
 use crate::hardening::{DirOwnerGuard, resolve_target_user};
-use crate::listing::{LiveStatus, TenantRow};
+use crate::listing::{TenantLoadStatus, TenantRow};
 use crate::time_format;
 
 pub(crate) enum CertificateSource {
     Invitation(Box<JoinString>),
-    MemberFiles(MemberFiles),
+    CredentialFiles(CredentialFiles),
 }
 
 /// Holds the lock of the data directory, or forwards changes to the daemon that holds it.
@@ -74,7 +74,7 @@ impl TenantAdmin {
         }
         let staged = self.data_dir.stage_tenant(name)?;
         let prepared = match source {
-            CertificateSource::MemberFiles(files) => staged.write_member_files(files),
+            CertificateSource::CredentialFiles(files) => staged.write_credential_files(files),
             CertificateSource::Invitation(invitation) => {
                 redeem_invitation(name, invitation, &staged.pki_dir())
             }
@@ -83,7 +83,8 @@ impl TenantAdmin {
         .and_then(|info| ensure_not_expired(name, info))
         .and_then(|info| staged.tenant_dir().write_quota(quota).map(|()| info));
         let info = prepared.map_err(|error| {
-            // Keep a certificate that used up a join string, for the next attempt.
+            // If the join succeeded, keep the staged certificate for the next attempt, because the
+            // invitation cannot be redeemed again.
             if matches!(source, CertificateSource::Invitation(_))
                 && load_arbitrator_certificate(&staged.pki_dir(), name).is_ok()
             {
@@ -162,18 +163,18 @@ impl TenantAdmin {
             .iter()
             .map(|name| {
                 let live = match &running {
-                    None => LiveStatus::NoDaemon,
+                    None => TenantLoadStatus::NoDaemon,
                     Some(tenants) => tenants
                         .iter()
                         .find(|v| v.name == *name)
-                        .map_or(LiveStatus::NotLoaded, LiveStatus::Loaded),
+                        .map_or(TenantLoadStatus::NotLoaded, TenantLoadStatus::Loaded),
                 };
                 build_row(name, live)
             })
             .collect();
         // Include tenants that the daemon still serves although their directory was deleted.
         let orphaned = running.iter().flatten().filter(|v| !names.contains(&v.name));
-        tenants.extend(orphaned.map(|v| build_row(&v.name, LiveStatus::Loaded(v))));
+        tenants.extend(orphaned.map(|v| build_row(&v.name, TenantLoadStatus::Loaded(v))));
         Ok(tenants)
     }
 }

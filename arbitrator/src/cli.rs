@@ -14,7 +14,7 @@ use tierce_store::secret;
 
 use crate::admin::{CertificateSource, TenantAdmin};
 use crate::daemon::RunArgs;
-use crate::data_dir::{Quota, read_member_files};
+use crate::data_dir::{Quota, read_credential_files};
 use crate::fault_isolation::{ArbitratorError, FailureCode};
 use crate::limits::MAX_REQUEST_BYTES;
 use crate::{daemon, listing};
@@ -206,7 +206,7 @@ fn execute_tenant_command(command: TenantCommand) -> Result<String, ArbitratorEr
                         secret::read(&file).map_err(ArbitratorError::io("reading", &file))?;
                     parse_invitation(&String::from_utf8_lossy(&bytes))?
                 }
-                (.., dir) => CertificateSource::MemberFiles(read_member_files(
+                (.., dir) => CertificateSource::CredentialFiles(read_credential_files(
                     &dir.unwrap_or_default(),
                     &name,
                 )?),

@@ -13,7 +13,7 @@ use tierce_api::control::{
 use tierce_api::finding::Finding;
 use tierce_api::query::{GetStatus, Handler, ListTenants, dispatch};
 use tierce_remedy::{Tierce, remedy};
-use tierce_rpc::{Connection, FrameError, Limits, Listener, Server};
+use tierce_rpc::{Connection, FrameError, Listener, Server, ServerLimits};
 
 use crate::fault_isolation::{ArbitratorError, FailureCode};
 use crate::limits::{COMMAND_TIMEOUT, MAX_CONTROL_CLIENTS, MAX_REQUEST_BYTES, REQUEST_TIMEOUT};
@@ -21,7 +21,7 @@ use crate::state::DaemonState;
 use crate::stats::Phase;
 
 pub(crate) fn build_server(listener: Listener) -> std::io::Result<Server> {
-    let limits = Limits {
+    let limits = ServerLimits {
         max_connections: MAX_CONTROL_CLIENTS,
         max_request_bytes: MAX_REQUEST_BYTES as usize,
         request_timeout: REQUEST_TIMEOUT,
@@ -144,7 +144,7 @@ async fn build_status(shared: &Arc<DaemonState>) -> StatusView {
     );
     let finding = (stopped > 0)
         .then(|| Finding::site_fault(&reason, remedy!("tierce-arbitrator tenant list")));
-    let (verdict, next) = match &finding {
+    let (health, next) = match &finding {
         Some(finding) => (finding.severity.into(), finding.remedy.clone()),
         None => (
             Health::Ok,
@@ -153,7 +153,7 @@ async fn build_status(shared: &Arc<DaemonState>) -> StatusView {
     };
     StatusView {
         api_version: API_VERSION.to_owned(),
-        health: verdict,
+        health,
         summary: reason.clone(),
         reason,
         remedy: next,

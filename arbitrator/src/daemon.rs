@@ -33,8 +33,8 @@ use crate::hardening::{
     apply_seccomp, drop_privileges, resolve_target_user, set_no_new_privs,
 };
 use crate::limits::{
-    EVENT_QUEUE_CAPACITY, HEARTBEAT_INTERVAL, LINK_SHUTDOWN_TIMEOUT, LOCK_ATTEMPTS,
-    LOCK_RETRY_INTERVAL, MAX_BLOCKING_THREADS, MAX_CONNECTIONS, MAX_LOST_RENEWALS,
+    DATA_DIR_LOCK_ATTEMPTS, DATA_DIR_LOCK_RETRY_INTERVAL, EVENT_QUEUE_CAPACITY, HEARTBEAT_INTERVAL,
+    LINK_SHUTDOWN_TIMEOUT, MAX_BLOCKING_THREADS, MAX_CONNECTIONS, MAX_LOST_RENEWALS,
     MAX_RENEWAL_PERIOD, RUNTIME_SHUTDOWN_TIMEOUT,
 };
 use crate::state::{DaemonState, Heartbeat};
@@ -149,16 +149,16 @@ impl StartupResources {
     }
 }
 
-/// Retries briefly, because a tenant command holds the lock only for a moment. Another daemon would
-/// never release it.
+/// Retries, because the lock may be held by a tenant command that is about to finish. The attempts
+/// are limited, because another daemon would never release the lock.
 fn lock_data_dir(data: &DataDir) -> Result<DataDirLock, ArbitratorError> {
     let mut holder = LockHolder::default();
-    for _ in 0..LOCK_ATTEMPTS {
+    for _ in 0..DATA_DIR_LOCK_ATTEMPTS {
         match data.try_lock()? {
             LockStatus::Acquired(lock) => return Ok(lock),
             LockStatus::HeldBy(current) => holder = current,
         }
-        std::thread::sleep(LOCK_RETRY_INTERVAL);
+        std::thread::sleep(DATA_DIR_LOCK_RETRY_INTERVAL);
     }
     Err(ArbitratorError::DataDirInUse { dir: data.root().to_owned(), pid: holder.pid })
 }
@@ -215,7 +215,8 @@ fn prepare_recorder_dir(target_user: Option<&TargetUser>) -> Result<PathBuf, Arb
         Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => {}
         Err(e) => return Err(ArbitratorError::io("creating", &dir)(e)),
     }
-    // Anybody could have put something there first, including a symlink.
+    // `/dev/shm` is world-writable, so check that no other user has put a directory or a symlink at
+    // this path first.
     let metadata =
         std::fs::symlink_metadata(&dir).map_err(ArbitratorError::io("inspecting", &dir))?;
     if metadata.is_dir()
@@ -250,9 +251,9 @@ fn link_settings() -> Settings {
     settings
 }
 
-/// Strangers control how many connections are refused. So the log has one total per minute
-/// (`maintenance`) instead of a line for each. The recorder has them all, and the metrics count
-/// them by reason.
+/// Hides the host's warning for each refused connection, because anyone on the network could flood
+/// the log with them. `maintenance` logs one total per minute instead. The flight recorder still
+/// has every refusal, and the metrics count them by reason.
 const LOG_FILTER: &str = "info,tierce_member::host=error";
 
 /// Includes the port, because one machine may run several arbitrators.

@@ -1,9 +1,10 @@
 //! The data directory: its layout, its lock, and atomic addition and removal of tenants.
 //!
 //! The directory is the configuration, so it must never be half changed. A tenant is prepared in
-//! `tenants/.NAME.new`. One rename adds it, and one rename removes it. The daemon holds `lock` as
-//! long as it runs, and writes into it where it takes commands. A command that finds the lock free
-//! holds it while it works, so a daemon that starts at the same moment waits.
+//! `tenants/.NAME.new`. One rename adds it, and one rename removes it. The daemon locks the file
+//! `lock` as long as it runs, and writes the path of its control socket into that file. A command
+//! that finds the lock free holds it while it works, so a daemon that starts at the same moment
+//! waits.
 //!
 //! The directory belongs to the daemon's user. Root works in it as that user ([`DirOwnerGuard`]).
 
@@ -51,8 +52,9 @@ pub struct Quota {
 
 impl Default for Quota {
     fn default() -> Self {
-        // A site renews a few times per second whatever the number of its tickets; seven voters are
-        // the most that a cluster has; a store with its audit history stays below 256 MiB.
+        // These defaults leave ample room. A cluster has at most seven voters, a site renews only a
+        // few times per second however many tickets it has, and a store with its audit history
+        // stays below 256 MiB.
         Self {
             max_connections: 16,
             datagrams_per_second: 500,
@@ -161,7 +163,8 @@ impl DataDir {
         Ok((Uid::from_raw(meta.uid()), Gid::from_raw(meta.gid())))
     }
 
-    /// All tenants by name, and a second list of the entries that are not valid tenant names.
+    /// Returns the sorted tenant names, and separately the directory entries that are not valid
+    /// tenant names.
     pub(crate) fn list_tenants(&self) -> Result<(Vec<String>, Vec<String>), ArbitratorError> {
         let (mut names, mut invalid) = (Vec::new(), Vec::new());
         let dir = self.tenants_dir();
@@ -209,7 +212,8 @@ impl DataDir {
             .map_err(ArbitratorError::io("reading", &path))?;
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(lock) => Ok(LockStatus::Acquired(DataDirLock(lock))),
-            // Only a daemon describes itself in the file. Any other holder is a command.
+            // Only a daemon writes to the lock file. If a command holds the lock, the file may be
+            // empty, which yields an empty `LockHolder`.
             Err((_, nix::errno::Errno::EAGAIN)) => {
                 Ok(LockStatus::HeldBy(serde_json::from_str(&text).unwrap_or_default()))
             }
@@ -309,12 +313,15 @@ pub(crate) fn load_arbitrator_certificate(
     Ok(info)
 }
 
-/// Names and contents of a member's files.
-pub(crate) type MemberFiles = Vec<(&'static str, Vec<u8>)>;
+/// The file names and contents of a member's certificates, key and CRL.
+pub(crate) type CredentialFiles = Vec<(&'static str, Vec<u8>)>;
 
 /// Applies the daemon's checks before the files are copied, so that errors name the source
 /// directory.
-pub(crate) fn read_member_files(from: &Path, tenant: &str) -> Result<MemberFiles, ArbitratorError> {
+pub(crate) fn read_credential_files(
+    from: &Path,
+    tenant: &str,
+) -> Result<CredentialFiles, ArbitratorError> {
     Tenant::new(tenant)?;
     let mut files = Vec::new();
     for (name, is_required) in
@@ -440,7 +447,10 @@ impl StagedTenant {
         TenantDir { dir: self.dir.clone() }
     }
 
-    pub(crate) fn write_member_files(&self, files: &MemberFiles) -> Result<(), ArbitratorError> {
+    pub(crate) fn write_credential_files(
+        &self,
+        files: &CredentialFiles,
+    ) -> Result<(), ArbitratorError> {
         let pki = self.pki_dir();
         create_private_dir(&pki)?;
         files.iter().try_for_each(|(name, bytes)| {
@@ -452,7 +462,7 @@ impl StagedTenant {
     }
 
     pub(crate) fn discard(&self) {
-        // Best effort: the next attempt clears it.
+        // A failure is ignored, because the next `stage_tenant` clears or reuses the directory.
         let _ = fs::remove_dir_all(&self.dir);
     }
 }

@@ -1,8 +1,9 @@
-//! `/metrics`, `/healthz` and `/readyz`, on a loopback address of their own.
+//! Serves `/metrics`, `/healthz` and `/readyz` over HTTP on a loopback address.
 //!
 //! `/healthz` answers 200 while the process works, and 503 when its main loop is stuck. A tenant's
-//! failure does not change the status; it appears in the body. `/readyz` answers 200 once every
-//! tenant in the directory has been tried, and 503 again when the shutdown begins.
+//! failure appears in the body, but does not change the status. `/readyz` answers 200 once the
+//! daemon has tried to start every tenant in the data directory, and 503 again when the shutdown
+//! begins.
 
 use std::sync::Arc;
 

@@ -45,12 +45,12 @@ struct CertificateSummary {
     member: String,
     not_after: String,
     days_left: f64,
-    state: Validity,
+    state: CertificateValidity,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Validity {
+enum CertificateValidity {
     #[serde(rename = "good")]
     Valid,
     /// The certificate is in the last third of its lifetime.
@@ -61,30 +61,35 @@ enum Validity {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum LiveStatus<'a> {
+pub(crate) enum TenantLoadStatus<'a> {
     NoDaemon,
     NotLoaded,
     Loaded(&'a TenantView),
 }
 
 impl TenantRow {
-    pub(crate) fn load(name: &str, dir: &TenantDir, live: LiveStatus<'_>, now: SystemTime) -> Self {
+    pub(crate) fn load(
+        name: &str,
+        dir: &TenantDir,
+        live: TenantLoadStatus<'_>,
+        now: SystemTime,
+    ) -> Self {
         let certificate = dir.load_certificate(name).ok().map(|info| CertificateSummary {
             member: info.identity.name.to_string(),
             not_after: time_format::format_utc(info.not_after),
             days_left: info.remaining_lifetime(now).as_secs_f64() / 86_400.0,
             state: match (info.not_after <= now, info.is_expiring(now)) {
-                (true, _) => Validity::Expired,
-                (_, true) => Validity::RenewalDue,
-                _ => Validity::Valid,
+                (true, _) => CertificateValidity::Expired,
+                (_, true) => CertificateValidity::RenewalDue,
+                _ => CertificateValidity::Valid,
             },
         });
         let (view, state) = match live {
-            LiveStatus::NoDaemon => (None, "stopped: the daemon is not running".to_owned()),
-            LiveStatus::NotLoaded => {
+            TenantLoadStatus::NoDaemon => (None, "stopped: the daemon is not running".to_owned()),
+            TenantLoadStatus::NotLoaded => {
                 (None, "stopped: the daemon has not read it yet (reload it)".to_owned())
             }
-            LiveStatus::Loaded(view) => (Some(view), view.state.clone()),
+            TenantLoadStatus::Loaded(view) => (Some(view), view.state.clone()),
         };
         Self {
             name: name.to_owned(),
@@ -107,8 +112,8 @@ impl TenantRow {
     fn format_certificate(&self) -> String {
         match &self.certificate {
             None => "unreadable".to_owned(),
-            Some(c) if c.state == Validity::Expired => format!("ended {}", c.not_after),
-            Some(c) if c.state == Validity::RenewalDue => {
+            Some(c) if c.state == CertificateValidity::Expired => format!("ended {}", c.not_after),
+            Some(c) if c.state == CertificateValidity::RenewalDue => {
                 format!("{:.1} d left: renew", c.days_left)
             }
             Some(c) => format!("{:.0} d left", c.days_left),

@@ -1,14 +1,14 @@
 //! Periodic work: certificates, quotas, and retries of stopped tenants.
 //!
 //! An operator or the daemon itself can replace a certificate while the daemon runs. A changed file
-//! is loaded within two seconds, or at once on SIGHUP. In the last third of a certificate's
-//! lifetime, the daemon renews it. The ledger's configuration gives the addresses of the tenant's
-//! sites, and the site with the authority answers. A warning appears in the log first, and stays in
-//! the metrics and in `tenant list` until the renewal succeeds.
+//! is loaded within two seconds, or at once on SIGHUP. The daemon renews a certificate in the last
+//! third of its lifetime. It contacts the tenant's sites at the addresses in the ledger, and the
+//! site that runs the certificate authority answers. Until the renewal succeeds, the log, the
+//! metrics and `tenant list` warn of the expiry.
 //!
-//! A certificate that expires does not stop a running member. Open connections continue, and peers
-//! accept no new ones. Stopping would only lose the connections that are left. But a member is not
-//! *started* with an expired certificate.
+//! An expired certificate does not stop a running member. Peers refuse new connections, but the
+//! open ones still work, and a stop would lose those too. However, a member is not *started* with
+//! an expired certificate.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -26,7 +26,7 @@ use crate::fault_isolation::ArbitratorError;
 use crate::limits::{
     CRL_FETCH_INTERVAL, MAINTENANCE_INTERVAL, MAX_CERT_RENEWAL_DELAY, MAX_CONCURRENT_CA_REQUESTS,
     MEMBER_QUERY_TIMEOUT, MIN_CERT_RENEWAL_DELAY, ROUNDS_PER_QUOTA_CHECK, ROUNDS_PER_REFUSAL_LOG,
-    SCAN_BATCH_PAUSE, SCAN_BATCH_SIZE, STORE_STOP_FACTOR,
+    SCAN_BATCH_PAUSE, SCAN_BATCH_SIZE, STORE_QUOTA_STOP_FACTOR,
 };
 use crate::notify;
 use crate::supervisor::TenantSupervisor;
@@ -51,7 +51,7 @@ pub(crate) async fn run(tenants: Arc<TenantSupervisor>) {
     loop {
         ticks.tick().await;
         scan_tenants(&tenants, round.is_multiple_of(ROUNDS_PER_QUOTA_CHECK)).await;
-        start_due_renewals(&tenants, &permits);
+        start_due_certificate_renewals(&tenants, &permits);
         start_due_crl_fetches(&tenants, &permits);
         if round.is_multiple_of(ROUNDS_PER_REFUSAL_LOG) {
             refused = log_refusals(&tenants, &refused);
@@ -65,7 +65,8 @@ pub(crate) async fn run(tenants: Arc<TenantSupervisor>) {
     }
 }
 
-/// Logs one line with the increase since `before`, and returns the counters for the next call.
+/// Logs how many connections were refused since the snapshot `before`, if any. Returns the snapshot
+/// to pass to the next call.
 fn log_refusals(tenants: &TenantSupervisor, before: &CountersSnapshot) -> CountersSnapshot {
     let now = tenants.host.link().counters();
     let increases = Refusal::ALL.into_iter().filter_map(|reason| {
@@ -79,8 +80,8 @@ fn log_refusals(tenants: &TenantSupervisor, before: &CountersSnapshot) -> Counte
     now
 }
 
-/// Picks up changed certificates and retries stopped tenants. Store sizes are measured only if
-/// `check_quotas` is set.
+/// Picks up changed certificates and retries stopped tenants. Store sizes are measured and quotas
+/// enforced only if `check_quotas` is set.
 pub(crate) async fn scan_tenants(tenants: &Arc<TenantSupervisor>, check_quotas: bool) {
     let now = Instant::now();
     let due = |e: &TenantState| e.retry_at.is_some_and(|at| at <= now);
@@ -119,7 +120,8 @@ pub(crate) async fn scan_tenants(tenants: &Arc<TenantSupervisor>, check_quotas: 
     }
 }
 
-/// Handles changed files: reloads a running tenant, or retries one that its files had stopped.
+/// If the PKI files have changed, a running tenant reloads its certificate, and a tenant that was
+/// stopped because of unusable PKI files is restarted.
 async fn handle_pki_change(tenants: &Arc<TenantSupervisor>, scan: &TenantScan) {
     let observation = tenants.with_entry(&scan.name, |e| {
         let changed = e.pki_stamp != scan.pki_stamp;
@@ -166,8 +168,9 @@ fn record_new_certificate(tenants: &Arc<TenantSupervisor>, name: &str, info: Cer
     });
 }
 
-/// Also logs the approaching expiry at each attempt.
-fn start_due_renewals(tenants: &Arc<TenantSupervisor>, permits: &Arc<Semaphore>) {
+/// Spawns a renewal task for each expiring certificate whose next attempt is due, and logs the
+/// expiry date each time.
+fn start_due_certificate_renewals(tenants: &Arc<TenantSupervisor>, permits: &Arc<Semaphore>) {
     let (now, wall) = (Instant::now(), SystemTime::now());
     let due: Vec<(String, CertInfo)> = tenants
         .lock_entries()
@@ -292,9 +295,9 @@ fn start_due_crl_fetches(tenants: &Arc<TenantSupervisor>, permits: &Arc<Semaphor
     }
 }
 
-/// Reopens a tenant that a disk fault has stopped, as soon as the disk has room. This restarts its
-/// voter from the disk, with the usual consequences (R2, R4, R5c). It is not tried on a full disk,
-/// where the voter would only fail again at its next decision.
+/// Restarts a tenant that a disk fault has stopped. Its voter recovers from the store, so the rules
+/// for a restarted voter apply (R2, R4 and R5c in `docs/protocol.md`). The caller must have checked
+/// for free space, because on a full disk the voter would fail again at its next write.
 async fn retry_if_due(tenants: &Arc<TenantSupervisor>, name: &str) {
     let due = tenants.with_entry(name, |e| e.retry_at.is_some_and(|at| at <= Instant::now()));
     if due == Some(true) {
@@ -319,7 +322,7 @@ async fn enforce_quotas(tenants: &Arc<TenantSupervisor>, scan: &TenantScan) {
     let excess = describe_quota_excess(&quota, tickets, store_bytes);
     tenants.with_entry(&scan.name, |e| e.quota_excess.clone_from(&excess));
     let Some(excess) = excess else { return };
-    if store_bytes / STORE_STOP_FACTOR > quota.store_bytes {
+    if store_bytes / STORE_QUOTA_STOP_FACTOR > quota.store_bytes {
         let reason = format!(
             "{excess}, over twice the quota: its voter was stopped to protect the shared disk; \
              raise the quota (tenant quota) or remove the tenant"

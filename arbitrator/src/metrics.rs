@@ -8,12 +8,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use tierce_link::memory::MemoryAccount;
 use tierce_link::{CountersSnapshot, Refusal};
-use tierce_metrics::{Metric, MetricsPage, arbitrator as list};
+use tierce_metrics::{Metric, MetricsPage, arbitrator as arbitrator_metrics};
 
 use crate::limits::MAX_LABELLED_TENANTS;
 use crate::stats::{Phase, TenantSnapshot};
 
-/// Aggregates the tenants beyond `MAX_LABELLED_TENANTS`.
+/// The `tenant` label under which all tenants beyond `MAX_LABELLED_TENANTS` are aggregated.
 const OVERFLOW_TENANT_LABEL: &str = "_others";
 
 pub(crate) struct MetricsSnapshot<'a> {
@@ -26,15 +26,15 @@ pub(crate) struct MetricsSnapshot<'a> {
 /// Returns the Prometheus text exposition format.
 pub(crate) fn render(snapshot: &MetricsSnapshot<'_>) -> String {
     let mut page = MetricsPage::default();
-    page.add_sample(&list::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1.0);
+    page.add_sample(&arbitrator_metrics::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1.0);
     add_tenant_counts(&mut page, snapshot.tenants);
     add_per_tenant_series(&mut page, snapshot.tenants);
     add_link_counters(&mut page, &snapshot.link_counters);
     if let Some(bytes) = snapshot.resident_bytes {
-        page.add_sample(&list::RESIDENT_BYTES, &[], bytes as f64);
+        page.add_sample(&arbitrator_metrics::RESIDENT_BYTES, &[], bytes as f64);
     }
     for s in snapshot.hardening {
-        page.add_flag(&list::HARDENING, &[s.step], s.applied);
+        page.add_flag(&arbitrator_metrics::HARDENING, &[s.step], s.applied);
     }
     page.render()
 }
@@ -42,10 +42,10 @@ pub(crate) fn render(snapshot: &MetricsSnapshot<'_>) -> String {
 fn add_tenant_counts(page: &mut MetricsPage, tenants: &[TenantSnapshot]) {
     for &state in Phase::ALL {
         let count = tenants.iter().filter(|t| t.phase == state).count();
-        page.add_sample(&list::TENANTS, &[state.word()], count as f64);
+        page.add_sample(&arbitrator_metrics::TENANTS, &[state.word()], count as f64);
     }
     let expiring = tenants.iter().filter(|t| t.certificate_expiring).count();
-    page.add_sample(&list::CERTS_EXPIRING, &[], expiring as f64);
+    page.add_sample(&arbitrator_metrics::CERTS_EXPIRING, &[], expiring as f64);
 }
 
 fn add_per_tenant_series(page: &mut MetricsPage, tenants: &[TenantSnapshot]) {
@@ -59,29 +59,39 @@ fn add_per_tenant_series(page: &mut MetricsPage, tenants: &[TenantSnapshot]) {
             page.add_sample(metric, &[OVERFLOW_TENANT_LABEL], others.iter().map(value_of).sum());
         }
     };
-    add_series(&list::TENANT_UP, &|t| flag(t.phase == Phase::Serving));
-    add_series(&list::QUORUM, &|t| flag(t.is_quorate));
-    add_series(&list::CONNECTIONS, &|t| t.connections.into());
-    add_series(&list::TICKETS, &|t| t.tickets.into());
-    add_series(&list::TICKETS_UNHELD, &|t| t.unheld_tickets.into());
-    add_series(&list::STORE_BYTES, &|t| t.store_bytes as f64);
-    add_series(&list::HEAP_BYTES, &|t| MemoryAccount::for_tenant(&t.name).used_bytes() as f64);
-    add_series(&list::OVER_QUOTA, &|t| flag(t.is_over_quota));
-    add_series(&list::APPLIED_INDEX, &|t| t.applied_index as f64);
-    add_series(&list::JOURNAL_WRITE_DURATION, &|t| t.stats.write_latency_us as f64 / 1e6);
-    add_series(&list::JOURNAL_WRITES, &|t| t.stats.journal_writes as f64);
-    add_series(&list::RENEWALS_ANSWERED, &|t| t.stats.renewals_answered as f64);
-    add_series(&list::OVER_QUOTA_DATAGRAMS, &|t| t.throttle_counters.datagrams_over_quota as f64);
-    add_series(&list::DELAYED_FRAMES, &|t| t.throttle_counters.frames_delayed as f64);
-    add_series(&list::MESSAGES_MALFORMED, &|t| t.stats.malformed_messages as f64);
-    add_series(&list::ALARMS, &|t| t.alarms_total as f64);
+    add_series(&arbitrator_metrics::TENANT_UP, &|t| flag(t.phase == Phase::Serving));
+    add_series(&arbitrator_metrics::QUORUM, &|t| flag(t.is_quorate));
+    add_series(&arbitrator_metrics::CONNECTIONS, &|t| t.connections.into());
+    add_series(&arbitrator_metrics::TICKETS, &|t| t.tickets.into());
+    add_series(&arbitrator_metrics::TICKETS_UNHELD, &|t| t.unheld_tickets.into());
+    add_series(&arbitrator_metrics::STORE_BYTES, &|t| t.store_bytes as f64);
+    add_series(&arbitrator_metrics::HEAP_BYTES, &|t| {
+        MemoryAccount::for_tenant(&t.name).used_bytes() as f64
+    });
+    add_series(&arbitrator_metrics::OVER_QUOTA, &|t| flag(t.is_over_quota));
+    add_series(&arbitrator_metrics::APPLIED_INDEX, &|t| t.applied_index as f64);
+    add_series(&arbitrator_metrics::JOURNAL_WRITE_DURATION, &|t| {
+        t.stats.write_latency_us as f64 / 1e6
+    });
+    add_series(&arbitrator_metrics::JOURNAL_WRITES, &|t| t.stats.journal_writes as f64);
+    add_series(&arbitrator_metrics::RENEWALS_ANSWERED, &|t| t.stats.renewals_received as f64);
+    add_series(&arbitrator_metrics::OVER_QUOTA_DATAGRAMS, &|t| {
+        t.throttle_counters.datagrams_over_quota as f64
+    });
+    add_series(&arbitrator_metrics::DELAYED_FRAMES, &|t| t.throttle_counters.frames_delayed as f64);
+    add_series(&arbitrator_metrics::MESSAGES_MALFORMED, &|t| t.stats.malformed_messages as f64);
+    add_series(&arbitrator_metrics::ALARMS, &|t| t.alarms_total as f64);
     for t in labelled {
         if let Some(at) = t.certificate_expires_at {
-            page.add_sample(&list::CERT_EXPIRY, &[&t.name], unix_seconds(at));
+            page.add_sample(&arbitrator_metrics::CERT_EXPIRY, &[&t.name], unix_seconds(at));
         }
     }
     if let Some(first) = others.iter().filter_map(|t| t.certificate_expires_at).min() {
-        page.add_sample(&list::CERT_EXPIRY, &[OVERFLOW_TENANT_LABEL], unix_seconds(first));
+        page.add_sample(
+            &arbitrator_metrics::CERT_EXPIRY,
+            &[OVERFLOW_TENANT_LABEL],
+            unix_seconds(first),
+        );
     }
 }
 
@@ -91,22 +101,26 @@ fn unix_seconds(at: SystemTime) -> f64 {
 
 fn add_link_counters(page: &mut MetricsPage, counters: &CountersSnapshot) {
     for (metric, count) in [
-        (&list::DATAGRAMS_IN, counters.datagrams_in),
-        (&list::DATAGRAMS_OUT, counters.datagrams_out),
-        (&list::BYTES_IN, counters.datagram_bytes_in + counters.frame_bytes_in),
-        (&list::BYTES_OUT, counters.datagram_bytes_out + counters.frame_bytes_out),
-        (&list::FRAMES_IN, counters.frames_in),
-        (&list::FRAMES_OUT, counters.frames_out),
-        (&list::LINK_OVER_QUOTA, counters.datagrams_over_quota),
-        (&list::PACKETS_OVER_LIMIT, counters.packets_over_limit),
-        (&list::QUEUE_FULL_DROPS, counters.datagrams_queue_full),
-        (&list::CONNECTIONS_UP, counters.connections_up),
-        (&list::CONNECTIONS_DOWN, counters.connections_down),
+        (&arbitrator_metrics::DATAGRAMS_IN, counters.datagrams_in),
+        (&arbitrator_metrics::DATAGRAMS_OUT, counters.datagrams_out),
+        (&arbitrator_metrics::BYTES_IN, counters.datagram_bytes_in + counters.frame_bytes_in),
+        (&arbitrator_metrics::BYTES_OUT, counters.datagram_bytes_out + counters.frame_bytes_out),
+        (&arbitrator_metrics::FRAMES_IN, counters.frames_in),
+        (&arbitrator_metrics::FRAMES_OUT, counters.frames_out),
+        (&arbitrator_metrics::LINK_OVER_QUOTA, counters.datagrams_over_quota),
+        (&arbitrator_metrics::PACKETS_OVER_LIMIT, counters.packets_over_limit),
+        (&arbitrator_metrics::QUEUE_FULL_DROPS, counters.datagrams_queue_full),
+        (&arbitrator_metrics::CONNECTIONS_UP, counters.connections_up),
+        (&arbitrator_metrics::CONNECTIONS_DOWN, counters.connections_down),
     ] {
         page.add_sample(metric, &[], count as f64);
     }
     for reason in Refusal::ALL {
-        page.add_sample(&list::REFUSALS, &[reason.as_str()], counters.refusal_count(reason) as f64);
+        page.add_sample(
+            &arbitrator_metrics::REFUSALS,
+            &[reason.as_str()],
+            counters.refusal_count(reason) as f64,
+        );
     }
 }
 
@@ -128,7 +142,7 @@ mod tests {
             is_quorate: true,
             applied_index: 4,
             stats: MemberCountersSnapshot {
-                renewals_answered: renewals,
+                renewals_received: renewals,
                 ..MemberCountersSnapshot::default()
             },
             store_bytes: 5,

@@ -10,12 +10,12 @@ fn send(states: &[NotifyState<'_>]) {
     }
 }
 
-/// Sent once all tenants have been tried, at startup and after each reload.
+/// Called once the daemon has tried to start every tenant, at startup and after each reload.
 pub(crate) fn send_ready(status: &str) {
     send(&[NotifyState::Ready, NotifyState::Status(status)]);
 }
 
-/// One line for `systemctl status`.
+/// Sets the status line that `systemctl status` shows.
 pub(crate) fn send_status(status: &str) {
     send(&[NotifyState::Status(status)]);
 }

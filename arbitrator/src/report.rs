@@ -16,14 +16,14 @@ pub(crate) fn register_handler(shared: &Arc<DaemonState>) {
     let handler: ReportProvider = Arc::new(move |site| {
         let shared = weak_shared.upgrade();
         let report = shared.map(|shared| collect_report(&shared, &runtime, site.tenant.as_str()));
-        let packed = report.and_then(|parcel| parcel.pack("report").ok());
+        let packed = report.and_then(|archive| archive.pack("report").ok());
         packed.unwrap_or_default()
     });
     shared.tenants.host.link().serve_reports(handler);
 }
 
 fn collect_report(shared: &DaemonState, runtime: &Handle, tenant: &str) -> ReportArchive {
-    let mut parcel = ReportArchive::default();
+    let mut archive = ReportArchive::default();
     let snapshot = runtime.block_on(shared.stats.get_or_refresh(&shared.tenants));
     let is_only_tenant = snapshot.len() == 1;
     let snapshot = snapshot.iter().find(|snapshot| snapshot.name == tenant);
@@ -33,12 +33,12 @@ fn collect_report(shared: &DaemonState, runtime: &Handle, tenant: &str) -> Repor
         "tenant": snapshot.map(crate::stats::TenantSnapshot::to_view),
         "alarms": snapshot.map(|snapshot| &snapshot.alarms),
     });
-    parcel.add_file("arbitrator.json", view.to_string());
+    archive.add_file("arbitrator.json", view.to_string());
     let mut redactor = Redactor::default();
     redactor.allow_name(tenant);
     if let Some(recorder) = tierce_trace::global_recorder() {
-        // Entries without a tenant are for the arbitrator's operator, unless there is only one
-        // tenant.
+        // An entry that names no tenant could reveal something about another tenant. It is
+        // therefore included only if the arbitrator has a single tenant.
         let belongs_to_tenant = |entry: &Entry| {
             // A member's log entries carry the tenant in their enclosing span.
             let entry_tenant = entry.get("tenant").or_else(|| entry.get("member.tenant"));
@@ -47,13 +47,14 @@ fn collect_report(shared: &DaemonState, runtime: &Handle, tenant: &str) -> Repor
                 .map_or(is_only_tenant, |entry_tenant| entry_tenant == tenant)
         };
         let is_this_process = |process: &str, _: &str| process == recorder.process_name();
-        // This run and the previous one. Omit the dumps: one tenant's request must not use that
-        // much of a shared machine's memory.
+        // Add the flight recordings of this run and the previous one. Saved dumps are omitted,
+        // because loading them would let one tenant's request use too much of the shared machine's
+        // memory.
         let recorder_dir = recorder.path().parent().unwrap_or(recorder.path());
         redactor.allow_word(&recorder_dir.display().to_string());
-        parcel.add_recordings(&[("recorder", recorder_dir)], &is_this_process, &belongs_to_tenant);
+        archive.add_recordings(&[("recorder", recorder_dir)], &is_this_process, &belongs_to_tenant);
     }
-    parcel.redact(&mut redactor);
-    parcel.remove_secrets(&redactor.build_redactions());
-    parcel
+    archive.redact(&mut redactor);
+    archive.remove_secrets(&redactor.build_redactions());
+    archive
 }

@@ -1,4 +1,4 @@
-//! A snapshot of all tenants, for both lists and metrics.
+//! Collects a snapshot of all tenants for `tenant list`, the metrics and the health check.
 //!
 //! Each member is queried on its own task. A snapshot is reused for half a second, so frequent
 //! requests do not load the members.
@@ -64,7 +64,7 @@ impl TenantSnapshot {
             state,
             connection_count: self.connections,
             ticket_count: self.tickets,
-            renewals: self.stats.renewals_answered,
+            renewals: self.stats.renewals_received,
             refused_connections: self.throttle_counters.connections_refused,
             datagrams_over_quota: self.throttle_counters.datagrams_over_quota,
             delayed_frames: self.throttle_counters.frames_delayed,
@@ -82,7 +82,8 @@ pub(crate) struct StatsCache {
 }
 
 impl StatsCache {
-    /// A snapshot that is at most half a second old.
+    /// Returns the cached snapshot if it is younger than `STATS_CACHE_TTL`, and takes a new one
+    /// otherwise.
     pub(crate) async fn get_or_refresh(
         &self,
         tenants: &TenantSupervisor,
@@ -109,7 +110,7 @@ impl StatsCache {
 }
 
 struct MemberStatus {
-    standing: Participation,
+    participation: Participation,
     is_quorate: bool,
     tickets: u32,
     unheld_tickets: u32,
@@ -133,7 +134,7 @@ async fn query_member(member: &MemberHandle) -> Option<MemberStatus> {
         };
         let quorate = is_quorate(m);
         MemberStatus {
-            standing: m.participation().clone(),
+            participation: m.participation().clone(),
             is_quorate: quorate,
             tickets: count(|_| true),
             unheld_tickets: if quorate { count(Ticket::needs_holder) } else { 0 },
@@ -226,7 +227,7 @@ fn merge_member_status(
     (snapshot.tickets, snapshot.applied_index) = (status.tickets, status.applied_index);
     (snapshot.is_quorate, snapshot.unheld_tickets) = (status.is_quorate, status.unheld_tickets);
     let mut parts: Vec<String> = Vec::new();
-    match status.standing {
+    match status.participation {
         Participation::Active => {}
         Participation::NoCluster if snapshot.connections == 0 => {
             snapshot.phase = Phase::Waiting;

@@ -1,11 +1,13 @@
-//! The tenants in service. Each has one member, and fails independently of the others.
+//! Starts, watches and stops the tenants. Each has one member, and fails independently of the
+//! others.
 //!
 //! Adding a tenant reads its directory, opens its store and starts its member. The daemon then
 //! watches the member's events until the tenant is removed. A tenant's failure is recorded in its
-//! own entry. Changes happen one at a time, and reads never wait for a change.
+//! `TenantState`. Tenants are started and stopped one at a time, but readers of their state never
+//! wait for that.
 //!
-//! The *generation* tells a member that failed from one that the daemon stopped. Late reports from
-//! an older generation are ignored.
+//! A tenant's `run_id` changes whenever the daemon starts or stops the member. A member that exits
+//! under the current run id has therefore failed. An exit under an older one is ignored.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -41,7 +43,7 @@ pub(crate) struct TenantSupervisor {
     entries: Mutex<BTreeMap<String, TenantState>>,
     /// Serializes starting, stopping and removing tenants.
     change_lock: tokio::sync::Mutex<()>,
-    next_generation: AtomicU64,
+    next_run_id: AtomicU64,
     is_shutting_down: AtomicBool,
 }
 
@@ -52,7 +54,7 @@ impl TenantSupervisor {
             data_dir: data,
             entries: Mutex::default(),
             change_lock: tokio::sync::Mutex::default(),
-            next_generation: AtomicU64::new(1),
+            next_run_id: AtomicU64::new(1),
             is_shutting_down: AtomicBool::new(false),
         })
     }
@@ -92,7 +94,7 @@ struct StartedMember {
 }
 
 impl TenantSupervisor {
-    /// Reads the directory. Adds new tenants, removes missing ones, retries stopped ones and
+    /// Rereads the data directory. Adds new tenants, removes missing ones, retries stopped ones and
     /// applies new quotas. One tenant's failure does not affect the others.
     pub(crate) async fn reconcile_all(self: &Arc<Self>) -> Result<(), ArbitratorError> {
         let (names, invalid) = self.data_dir.list_tenants()?;
@@ -145,7 +147,8 @@ impl TenantSupervisor {
         self.with_entry(name, |e| e.quota = quota);
     }
 
-    /// The tenant's directory must already have been committed.
+    /// Starts serving a new tenant. `DataDir::commit_tenant` must already have put its directory in
+    /// place.
     pub(crate) async fn add(self: &Arc<Self>, name: &str) -> Result<(), ArbitratorError> {
         if !self.data_dir.tenant_dir(name).exists() {
             return Err(ArbitratorError::TenantNotFound(name.to_owned()));
@@ -181,12 +184,12 @@ impl TenantSupervisor {
             }
             Err(e) => Err(e),
         };
-        let generation = self.next_generation.fetch_add(1, Ordering::Relaxed);
+        let run_id = self.next_run_id.fetch_add(1, Ordering::Relaxed);
         let result = match started {
             Ok(started) => {
                 let events = started.events;
                 self.with_entry(name, |e| {
-                    e.generation = generation;
+                    e.run_id = run_id;
                     e.run_state = RunState::Serving;
                     e.member = Some(started.member);
                     e.not_admitted_reason = None;
@@ -196,12 +199,7 @@ impl TenantSupervisor {
                 });
                 tracing::info!(tenant = name, "tenant started");
                 tierce_trace::record("tenant-served", &[("tenant", name.into())]);
-                tokio::spawn(handle_member_events(
-                    self.clone(),
-                    name.to_owned(),
-                    generation,
-                    events,
-                ));
+                tokio::spawn(handle_member_events(self.clone(), name.to_owned(), run_id, events));
                 Ok(())
             }
             Err(error) => {
@@ -226,7 +224,8 @@ impl TenantSupervisor {
     }
 
     /// Opens the store on a blocking thread, so that other members keep running. Retries while the
-    /// previous member's task still holds the store or the tenant's slot.
+    /// tenant's previous member still locks the store or is still registered with the host or the
+    /// link.
     async fn start_member(
         &self,
         name: &str,
@@ -316,7 +315,10 @@ fn start_member_blocking(
 
 fn is_locked_by_this_process(error: &ArbitratorError) -> bool {
     let local_pid = Some(std::process::id());
-    matches!(error, ArbitratorError::Host(HostError::Store(StoreError::Locked { pid })) if *pid == local_pid)
+    matches!(
+        error,
+        ArbitratorError::Host(HostError::Store(StoreError::Locked { pid })) if *pid == local_pid
+    )
 }
 
 fn classify_stop_cause(error: &ArbitratorError) -> StopCause {
@@ -364,7 +366,7 @@ fn format_with_advice(error: &ArbitratorError) -> String {
 async fn handle_member_events(
     tenants: Arc<TenantSupervisor>,
     name: String,
-    generation: u64,
+    run_id: u64,
     mut events: mpsc::Receiver<MemberEvent>,
 ) {
     let mut fatal = None;
@@ -384,7 +386,8 @@ async fn handle_member_events(
                     tracing::debug!(tenant = name, index = index.0, "decided: {text}");
                 }
             }
-            // An arbitrator has no holder, so an order would be a bug in the core.
+            // An arbitrator never holds a ticket, so a command for a holder means a bug in the
+            // protocol core.
             MemberEvent::HolderCommand(order) => {
                 tenants.raise_alarm(&name, &format!("an arbitrator was given an order: {order:?}"));
             }
@@ -409,17 +412,17 @@ async fn handle_member_events(
             }
         }
     }
-    tenants.handle_member_exit(&name, generation, fatal);
+    tenants.handle_member_exit(&name, run_id, fatal);
 }
 
 impl TenantSupervisor {
-    /// An exit of the current generation is a failure, because a deliberate stop advances the
-    /// generation first.
-    fn handle_member_exit(&self, name: &str, generation: u64, fatal: Option<String>) {
+    /// Marks the tenant as failed if `run_id` is still current. A deliberate stop changes the
+    /// tenant's run id first, so the exit that follows it is ignored.
+    fn handle_member_exit(&self, name: &str, run_id: u64, fatal: Option<String>) {
         let reason =
             fatal.unwrap_or_else(|| "its member exited unexpectedly: see the log".to_owned());
         let current = self.with_entry(name, |e| {
-            let current = e.generation == generation;
+            let current = e.run_id == run_id;
             if current {
                 e.take_member();
                 e.mark_stopped(StopCause::Disk, &reason);

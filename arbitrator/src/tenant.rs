@@ -74,7 +74,7 @@ pub(crate) enum RunState {
 
 #[derive(Debug)]
 pub(crate) struct TenantState {
-    pub(crate) generation: u64,
+    pub(crate) run_id: u64,
     pub(crate) run_state: RunState,
     pub(crate) member: Option<MemberHandle>,
     pub(crate) certificate: Option<CertInfo>,
@@ -99,7 +99,7 @@ pub(crate) struct TenantState {
 impl TenantState {
     pub(crate) fn new() -> Self {
         Self {
-            generation: 0,
+            run_id: 0,
             run_state: RunState::Stopped {
                 cause: StopCause::Other,
                 reason: "starting".to_owned(),
@@ -125,25 +125,25 @@ impl TenantState {
     }
 
     pub(crate) fn cumulative_stats(&self) -> MemberCountersSnapshot {
-        let current = self.member.as_ref().map(MemberHandle::stats).unwrap_or_default();
+        let current = self.member.as_ref().map(MemberHandle::counters).unwrap_or_default();
         let previous = self.previous_stats;
         MemberCountersSnapshot {
             messages_in: previous.messages_in + current.messages_in,
             messages_out: previous.messages_out + current.messages_out,
             malformed_messages: previous.malformed_messages + current.malformed_messages,
             send_failures: previous.send_failures + current.send_failures,
-            renewals_answered: previous.renewals_answered + current.renewals_answered,
+            renewals_received: previous.renewals_received + current.renewals_received,
             journal_writes: previous.journal_writes + current.journal_writes,
             write_latency_us: current.write_latency_us,
             core_steps: previous.core_steps + current.core_steps,
         }
     }
 
-    /// Keeps the member's counters, and advances the generation so that its exit is not taken for a
-    /// failure.
+    /// Removes the member's handle and adds its counters to `previous_stats`. Also advances
+    /// `run_id`, so that the supervisor does not treat the member's exit as a failure.
     pub(crate) fn take_member(&mut self) -> Option<MemberHandle> {
         self.previous_stats = self.cumulative_stats();
-        self.generation += 1;
+        self.run_id += 1;
         self.member.take()
     }
 
@@ -166,8 +166,9 @@ impl TenantState {
         self.retry_delay = (self.retry_delay * 2).min(MAX_RETRY_DELAY);
     }
 
-    /// Keeps the original stop reason and schedules a retry, because a slow disk releases the store
-    /// eventually.
+    /// Records that a restart failed because the previous member still locks the store. Keeps the
+    /// original stop reason and schedules a retry, since the lock is released once the pending disk
+    /// write ends.
     pub(crate) fn mark_store_locked(&mut self) {
         if let RunState::Stopped { store_locked, .. } = &mut self.run_state {
             *store_locked = true;
@@ -176,7 +177,7 @@ impl TenantState {
     }
 
     /// Returns `true` if the flight recorder should be dumped. Dumps are rate limited, so that one
-    /// noisy tenant cannot evict those of the others.
+    /// noisy tenant cannot evict the dumps of other tenants.
     pub(crate) fn record_alarm(&mut self, text: &str) -> bool {
         self.alarms_total += 1;
         self.alarms
@@ -257,9 +258,10 @@ mod tests {
             entry.mark_store_locked();
             assert!(entry.retry_at.is_some());
         }
-        assert!(
-            matches!(entry.run_state, RunState::Stopped { reason, store_locked: true, .. } if reason == "full")
-        );
+        assert!(matches!(
+            entry.run_state,
+            RunState::Stopped { reason, store_locked: true, .. } if reason == "full"
+        ));
     }
 
     #[test]

@@ -23,7 +23,8 @@ pub(crate) fn is_file_timestamp(text: &str) -> bool {
         })
 }
 
-/// Rounds down to the largest unit that gives a value of at least 2.
+/// Uses the largest unit that gives a value of at least 2, or else seconds. The value is rounded
+/// down.
 pub(crate) fn format_duration(d: Duration) -> String {
     match d.as_secs() {
         s @ 0..120 => format!("{s} s"),

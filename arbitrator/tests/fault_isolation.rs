@@ -116,7 +116,7 @@ fn expired_certificate_stops_tenant_until_rotated() {
     let state = daemon.tenant_state("brief");
     assert!(state.starts_with("stopped: the certificate of tenant brief expired at"), "{state}");
     assert_eq!(daemon.tenant_row("brief")["certificate"]["state"], "ended");
-    let dir = fixture.path("arb").display().to_string();
+    let dir = fixture.member_path("arb").display().to_string();
     tenant_command_fails(
         &temp_dir.path().join("other"),
         &["add", "brief", "--member-dir", &dir],
@@ -149,7 +149,7 @@ fn invalid_commands_fail_with_exit_code_and_advice() {
     let err = tenant_command_fails(&data, &[&["add", "acme"], &zero_quota[..]].concat(), 64);
     assert!(err.contains("must be above zero") && err.contains("command line"), "{err}");
     assert!(list_tenants(&data).is_empty(), "a refused tenant leaves nothing");
-    fs::write(fixture.path("arb").join("key.pem"), "no key").unwrap();
+    fs::write(fixture.member_path("arb").join("key.pem"), "no key").unwrap();
     let err = tenant_command_fails(&data, &["add", "acme", "--member-dir", &arb], 78);
     assert!(err.contains("contains no key that matches cert.pem"), "{err}");
     assert!(err.contains(&arb), "{err}");
@@ -163,7 +163,8 @@ fn invalid_commands_fail_with_exit_code_and_advice() {
     let add = ["add", "acme", "--member-dir", open.to_str().unwrap()];
     assert!(tenant_command_fails(&data, &add, 1).contains("others may read it"));
     chmod(&open.join("key.pem"), 0o600);
-    fs::copy(TestTenant::new("acme").path("ca").join("ca.pem"), open.join("ca.pem")).unwrap();
+    fs::copy(TestTenant::new("acme").member_path("ca").join("ca.pem"), open.join("ca.pem"))
+        .unwrap();
     let err = tenant_command_fails(&data, &add, 78);
     assert!(err.contains("not signed by the authority in ca.pem"), "{err}");
     assert_eq!(fs::read_dir(data.join("tenants")).into_iter().flatten().count(), 0);
@@ -206,7 +207,8 @@ fn full_disk_stops_only_its_tenant_until_space_is_freed() {
     let other = TestTenant::new("roomy");
     other.add_to_arbitrator(&data);
     let disk = LoopDisk::mount_over(&temp_dir.path().join("image"), &data.join("tenants/full"), 8);
-    // One runtime for the whole test: the disk is seen by this thread and its children only.
+    // Use a single-threaded runtime, because only this thread and its children see the mounted
+    // disk.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let daemon = Daemon::start(&data);
@@ -225,7 +227,7 @@ fn full_disk_stops_only_its_tenant_until_space_is_freed() {
         assert!(stopped.contains("no space left"), "`{stopped}`");
         assert!(stopped.contains("free space"), "the next step is missing: {stopped}");
         assert_eq!(daemon.tenant_state("roomy"), "serving");
-        // The two sites are a majority and go on without this vote.
+        // The two sites are a majority, so they keep their sessions without the arbitrator's vote.
         sites.wait_for_sessions().await;
         others.wait_for_sessions().await;
 
@@ -310,7 +312,7 @@ impl LoopDisk {
 
 impl Drop for LoopDisk {
     fn drop(&mut self) {
-        // The namespace ends with this thread in any case.
+        // A failed unmount is harmless, because the mount namespace ends with this thread.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }

@@ -73,7 +73,8 @@ fn send_garbage(target: SocketAddr, stop: &AtomicBool) -> u64 {
     while !stop.load(Ordering::Relaxed) && start.elapsed() < Duration::from_mins(1) {
         bytes[..1_500].fill_with(|| rng.next_u64() as u8);
         let x = rng.next_u64();
-        // Every fourth begins as a long header of QUIC version 1; every 64th is oversized.
+        // About one datagram in 4 starts with a QUIC version 1 long header, and one in 64 is
+        // oversized.
         if x.is_multiple_of(4) {
             bytes[..5].copy_from_slice(&[0xc3, 0, 0, 0, 1]);
         }
@@ -104,7 +105,8 @@ async fn flooding_tenant_does_not_delay_other_tenant() {
     })
     .await;
     let under_flood = probe.measure_p99(600).await;
-    // The long run needs two quiet cores for its 1 Gbit/s. Every run can afford a tenth of that.
+    // Flooding at 1 Gbit/s needs two idle cores, so it is done only if `TIERCE_FLOOD_ROUNDS` is
+    // set. Ordinary runs use a tenth of that rate.
     let long_run_rounds = std::env::var("TIERCE_FLOOD_ROUNDS").ok().map(|n| n.parse().unwrap());
     let (rounds, line_rate, limit_ms) = long_run_rounds
         .map_or((300, GIGABIT_BYTES_PER_SECOND / 10, 200), |rounds| {
@@ -142,7 +144,8 @@ async fn flooding_tenant_does_not_delay_other_tenant() {
         initial_session,
         "the calm tenant's session was lost"
     );
-    // Each connection of the tenant may have a window of frames waiting, and so may the tenant.
+    // Some growth is expected: each flooding connection can fill its receive window, and the tenant
+    // can fill its queue.
     assert!(growth_mib < 64, "{growth_mib} MiB");
     assert!(dropped > 1_000.0, "the flood was not beyond its quota: {dropped} of {sent}");
     assert!(under_flood < Duration::from_millis(200), "{under_flood:?} (quiet: {baseline:?})");
@@ -165,8 +168,8 @@ async fn tenant_over_memory_budget_restarts_without_affecting_others() {
     assert!((10_000..1_000_000).contains(&memory_used(&daemon, "greedy")));
     let initial_session = first_site_session(&others).await;
 
-    // A site poses as the leader. Each operation in its entry takes 2 bytes encoded and about 100
-    // decoded.
+    // A site poses as the leader and sends an entry that exhausts the memory budget. Each operation
+    // in the entry takes 2 bytes on the wire, but about 100 bytes once decoded.
     let hostile = LatencyProbe::replace_west_site(&mut sites, &greedy, daemon.listen_addr).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let last =
@@ -209,7 +212,7 @@ fn pin_to_core(process: Pid, core: usize) {
     }
 }
 
-/// A member of the cluster that only asks for renewals.
+/// Poses as a site, sends lease renewals to the arbitrator, and times the responses.
 struct LatencyProbe {
     link: Link,
     events: tokio::sync::mpsc::Receiver<LinkEvent>,
@@ -240,7 +243,7 @@ impl LatencyProbe {
     ) -> Self {
         let settings = Settings::for_renewal_period(Duration::from_millis(500), 6);
         let (link, mut events) = Link::bind("127.0.0.1:0".parse().unwrap(), settings).unwrap();
-        link.add_tenant(&fixture.path(name), TenantQuota::default()).unwrap();
+        link.add_tenant(&fixture.member_path(name), TenantQuota::default()).unwrap();
         let tenant = Tenant::new(&fixture.name).unwrap();
         let identity = format!("tierce://{tenant}/arbitrator/arb").parse().unwrap();
         link.add_peer(PeerSpec { identity, addresses: vec![to.to_string()] }).unwrap();
@@ -323,7 +326,7 @@ impl ReplayProxy {
         }
     }
 
-    /// Returns the bytes that were sent.
+    /// Returns the number of bytes sent, or 0 if sending fails.
     fn replay_packet(&self) -> u64 {
         self.socket.send_to(&self.captured_packet, self.arbitrator).unwrap_or(0) as u64
     }
@@ -363,15 +366,15 @@ fn spawn_flood(
             let name = Name::new("arb").unwrap();
             let (mut started_at, mut repeated) = (None, 0);
             while !state.stop.load(Ordering::Relaxed) {
-                for (link, events, tap) in &mut links {
-                    tap.forward_packets();
+                for (link, events, proxy) in &mut links {
+                    proxy.forward_packets();
                     let line_rate = state.replay_bytes_per_second.load(Ordering::Relaxed);
                     if line_rate > 0 {
                         let seconds =
                             started_at.get_or_insert_with(Instant::now).elapsed().as_secs_f64();
                         for _ in 0..64 {
                             if (repeated as f64) < seconds * line_rate as f64 {
-                                repeated += tap.replay_packet();
+                                repeated += proxy.replay_packet();
                             }
                         }
                         state.replayed_bytes.store(repeated, Ordering::Relaxed);

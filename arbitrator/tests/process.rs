@@ -250,7 +250,8 @@ fn root_does_not_follow_symlinks_planted_by_daemon_user() {
     }
     common::tenant_command_ok(&data, &["quota", "acme", "--max-tickets", "5"]);
 
-    // Root must also drop its group, even if the data directory belongs to that group.
+    // A command run by root must also drop group 0, even if the data directory has that group.
+    // Otherwise it could write through the symlink into a directory that only group 0 may change.
     let (data, open) = (temp_dir.path().join("other"), temp_dir.path().join("open"));
     fs::create_dir(&data).unwrap();
     chown(&data, Some(nobody.uid.as_raw()), Some(0)).unwrap();

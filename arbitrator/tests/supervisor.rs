@@ -83,7 +83,7 @@ async fn adding_and_removing_tenant_does_not_affect_others() {
     let output = two.add_to_arbitrator(&data);
     assert!(output.contains("it is served now"), "{output}");
     let second_sites = SitePair::form_cluster(&two, daemon.listen_addr).await;
-    let dir = two.path("arb").display().to_string();
+    let dir = two.member_path("arb").display().to_string();
     let err = tenant_command_fails(&data, &["add", "two", "--member-dir", &dir], 113);
     assert!(err.contains("tenant two already exists"), "{err}");
 
@@ -120,7 +120,8 @@ async fn adding_and_removing_tenant_does_not_affect_others() {
         "{}",
         daemon.tenant_state("two")
     );
-    // The rejection came from one site. The other site may not have reconnected yet.
+    // One site's rejection is enough for the state above, so the other site may not have
+    // reconnected yet.
     wait_for_async("both sites reach it", WAIT_TIMEOUT, async || {
         second_sites
             .0
@@ -181,7 +182,7 @@ async fn site_with_foreign_ca_is_refused_and_counted() {
     ours.add_to_arbitrator(&daemon.data_dir);
     // The site trusts the arbitrator's CA, but its own certificate comes from another CA.
     let dir = theirs.issue_member_dir(Role::Site, "east");
-    std::fs::copy(ours.path("ca").join("ca.pem"), dir.join("ca.pem")).unwrap();
+    std::fs::copy(ours.member_path("ca").join("ca.pem"), dir.join("ca.pem")).unwrap();
     assert_eq!(connect_expecting_refusal(&dir, "acme", daemon.listen_addr).await, Refusal::WrongCa);
     let refused = run_blocking(move || {
         daemon.scrape_metric(r#"tierce_link_refusals_total{reason="wrong-ca"}"#)
@@ -212,7 +213,7 @@ async fn invitation_is_validated_and_works_only_once() {
     let fixture = TestTenant::new("acme");
     let (link, _events) = Link::bind("127.0.0.1:0".parse().unwrap(), Settings::default()).unwrap();
     link.add_tenant(&fixture.issue_member_dir(Role::Site, "east"), TenantQuota::default()).unwrap();
-    link.serve_joins(Ca::open(&fixture.path("ca")).unwrap()).unwrap();
+    link.serve_joins(Ca::open(&fixture.member_path("ca")).unwrap()).unwrap();
     let addresses = [link.local_addr().unwrap().to_string()];
     let invite = |name: &str, role, lifetime| {
         let name = tierce_link::Name::new(name).unwrap();
@@ -263,8 +264,8 @@ async fn invitation_is_validated_and_works_only_once() {
 async fn manual_and_automatic_certificate_rotation_need_no_restart() {
     let temp_dir = public_tempdir();
     let daemon = Daemon::start(&temp_dir.path().join("arb"));
-    // Certificates are backdated by 70 minutes, so one with ten minutes left is already due for
-    // renewal.
+    // Certificates are backdated by 70 minutes. One with ten minutes left is thus in the last third
+    // of its lifetime, and already due for renewal.
     let fixture = TestTenant::with_cert_lifetime("acme", Duration::from_mins(10));
     fixture.add_to_arbitrator(&daemon.data_dir);
     let expiry =
@@ -289,7 +290,7 @@ async fn manual_and_automatic_certificate_rotation_need_no_restart() {
     // A certificate that does not match `ca.pem` must not be loaded.
     let ca = daemon.data_dir.join("tenants/acme/pki/ca.pem");
     let original_ca = std::fs::read(&ca).unwrap();
-    std::fs::copy(TestTenant::new("acme").path("ca").join("ca.pem"), &ca).unwrap();
+    std::fs::copy(TestTenant::new("acme").member_path("ca").join("ca.pem"), &ca).unwrap();
     let daemon = run_blocking(move || {
         let mut daemon = daemon;
         let output = daemon.wait_for_log_line("cannot load the changed certificate");
@@ -301,7 +302,7 @@ async fn manual_and_automatic_certificate_rotation_need_no_restart() {
 
     // Automatic rotation: the daemon renews at the site that runs the authority.
     let sites = SitePair::start(&fixture, daemon.listen_addr);
-    let ca = Ca::open(&fixture.path("ca")).unwrap(); // with the default lifetime of 90 days
+    let ca = Ca::open(&fixture.member_path("ca")).unwrap(); // with the default lifetime of 90 days
     sites.0[0].host.link().serve_joins(ca).unwrap();
     sites.wait_for_sessions().await;
     let daemon = run_blocking(move || {

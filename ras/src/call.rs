@@ -87,9 +87,11 @@ pub(crate) enum Action {
     ReloadAgent,
     ValidateAll,
     MetaData,
-    /// Internal: the process that keeps a routing session. `start` starts it.
+    /// Not an OCF action: runs the long-lived keeper process, which holds routing sessions or
+    /// supervises CTDB. The `start` action spawns it.
     RunKeeper,
-    /// Internal: the repeated announcements of an address. `start` starts it.
+    /// Not an OCF action: repeats the announcements of a new address in the background. The `vip`
+    /// agent's `start` spawns it.
     RepeatAnnouncements,
 }
 
@@ -204,7 +206,8 @@ impl AgentCall {
         items.into_iter().map(|item| Self::parse_value(name, item, expected)).collect()
     }
 
-    /// A boolean, in the spellings that other agents accept.
+    /// Accepts the spellings that other OCF agents accept, in any letter case. An unset parameter
+    /// without a default is false.
     pub(crate) fn bool_param(&self, name: &str) -> Result<bool> {
         match self.raw_param(name).unwrap_or_default().to_ascii_lowercase().as_str() {
             "yes" | "true" | "1" | "on" => Ok(true),
@@ -243,7 +246,8 @@ impl AgentCall {
     }
 
     pub(crate) fn state_file_for(&self, agent: &str, instance: &str, extension: &str) -> PathBuf {
-        // An instance's name is an XML id and has no slash, but nobody has checked that yet.
+        // A valid resource name has no slash, but this one is unchecked. Replace slashes, so that
+        // the path stays inside the state directory.
         let instance = instance.replace('/', "_");
         self.state_dir.join(format!("tierce-{agent}-{instance}.{extension}"))
     }

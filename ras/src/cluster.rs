@@ -6,7 +6,7 @@
 use std::io::ErrorKind;
 use std::process::{Command, Output};
 
-use tierce_sys::process::Runner;
+use tierce_sys::process::ProgramRunner;
 use tokio::time::Instant;
 
 use crate::call::{AgentCall, Failure, OcfCode, Result};
@@ -70,13 +70,15 @@ async fn query_ticket_attribute(
     }
 }
 
-/// Deletes the score unless `is_eligible`. The manager promotes no instance without a score.
+/// Sets this node's promotion score if `is_eligible`, and deletes it otherwise. The cluster manager
+/// promotes only instances that have a score.
 pub(crate) async fn update_promotion_score(call: &AgentCall, is_eligible: bool) {
     let option = if is_eligible { "--update=10" } else { "--delete" };
     let result =
         run_cluster_tool(call, "crm_attribute", &["--promotion".to_owned(), option.to_owned()])
             .await;
-    // A failure here does not affect the route. The manager may just need a constraint to promote.
+    // A failure is only logged, because the route works without the score. Promotion then needs a
+    // location constraint.
     match result {
         Err(error) => eprintln!("no promotion score was set: {error}"),
         Ok(output) if !output.status.success() => {
@@ -87,7 +89,7 @@ pub(crate) async fn update_promotion_score(call: &AgentCall, is_eligible: bool) 
 }
 
 async fn run_cluster_tool(call: &AgentCall, program: &str, args: &[String]) -> Result<Output> {
-    let runner = Runner::foreground(call.deadline.saturating_duration_since(Instant::now()));
+    let runner = ProgramRunner::foreground(call.deadline.saturating_duration_since(Instant::now()));
     match runner.output(Command::new(program).args(args)).await {
         Ok(output) => Ok(output),
         Err(error) if error.kind() == ErrorKind::NotFound => Err(Failure::new(

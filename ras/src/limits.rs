@@ -5,7 +5,8 @@ use std::time::Duration;
 /// The timeout of an action if the cluster manager gives none. It is the manager's usual default.
 pub(crate) const DEFAULT_ACTION_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// One part in this many of an action's time is reserved for reporting a failure.
+/// An action gives up early by its timeout divided by this number, which leaves it time to report
+/// the failure.
 pub(crate) const TIMEOUT_RESERVE_DIVISOR: u32 = 10;
 
 /// A monitor reports the resource as degraded if a name server takes longer.
@@ -14,18 +15,19 @@ pub(crate) const DNS_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest lease that the kernel's gate accepts.
 pub(crate) const MAX_LEASE: Duration = Duration::from_hours(24);
 
-/// The shortest lease. An action takes tens of milliseconds, or hundreds on a busy node.
+/// A shorter lease could expire during the action that renews it, which can take hundreds of
+/// milliseconds on a busy node.
 pub(crate) const MIN_LEASE: Duration = Duration::from_secs(1);
 
 pub(crate) const MAX_LIST_PARAM_ITEMS: usize = 32;
 
 pub(crate) const MAX_BGP_PEERS: usize = 8;
 
-/// The polling interval for a lock, or for a process that should end.
+/// How often an action checks a lock, a keeper's status, or a process that should exit.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The timeout of one request to the node's routing daemon. A request to the keeper needs up to two
-/// of them, and neither should be cut short.
+/// The timeout of one request to the node's routing daemon. A keeper command makes up to two such
+/// requests (change, then query), and both must fit in `KEEPER_REQUEST_TIMEOUT`.
 pub(crate) const DAEMON_REQUEST_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// Applies to requests and responses on a keeper's socket, and to packets from ctdbd.
@@ -41,18 +43,20 @@ pub(crate) const MAX_KEY_FILE_BYTES: u64 = 16 * 1024;
 /// Paces both the CTDB keeper's queries and its renewals of the gate.
 pub(crate) const CTDB_POLL_INTERVAL: Duration = Duration::from_millis(60);
 
-/// Used while CTDB is starting or recovering.
+/// The pause between health checks while an action waits for CTDB to start or recover.
 pub(crate) const CTDB_HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A node waits this long before it joins a running CTDB. Joining causes a recovery, which would
-/// otherwise prolong the outage that the node's failure has just caused.
+/// A node waits this long before it joins a running CTDB cluster. Joining triggers a recovery, so a
+/// failed node that rejoined at once would prolong the outage that it has just caused.
 pub(crate) const CTDB_REJOIN_DELAY: Duration = Duration::from_secs(3);
 
 /// ctdbd is killed if its graceful shutdown takes longer.
 pub(crate) const CTDB_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// CTDB sends a keepalive each second at best, so a shorter silence means nothing.
-pub(crate) const MIN_DEAD_TIME: Duration = Duration::from_secs(2);
+/// CTDB sends at most one keepalive per second, so a shorter silence does not show that a node is
+/// dead.
+pub(crate) const CTDB_MIN_DEAD_TIME: Duration = Duration::from_secs(2);
 
-/// Twice the longest token timeout of a ring.
-pub(crate) const MAX_DEAD_TIME: Duration = Duration::from_mins(2);
+/// CTDB's dead time must be at least twice the ring's token timeout. This limit allows that even
+/// with the longest token timeout.
+pub(crate) const CTDB_MAX_DEAD_TIME: Duration = Duration::from_mins(2);

@@ -53,7 +53,8 @@ const AGENTS: [&AgentMetadata; 7] = [
 const OCF_PROVIDER_DIR: &str = "/usr/lib/ocf/resource.d/tierce";
 
 fn main() -> ExitCode {
-    // Like `tierce_trace::abort_on_panic`: a keeper must not go on with half of its tasks.
+    // Abort on any panic, as `tierce_trace::abort_on_panic` does. Otherwise a panic would end only
+    // one task, and a keeper would keep running without it.
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         default_hook(info);
@@ -107,8 +108,9 @@ async fn run_action(call: &AgentCall, action: Action) -> Result<Health> {
     if matches!(action, Action::RunKeeper | Action::RepeatAnnouncements) {
         return work.await;
     }
-    // Each step keeps its own deadline. This catches one that does not, before the manager kills us
-    // without a reason.
+    // Every action is meant to finish by `call.deadline`. This slightly later deadline catches one
+    // that overruns, so that we can still print an OCF exit reason before the cluster manager kills
+    // us.
     let hard_deadline =
         call.deadline + (call.deadline - Instant::now()).min(Duration::from_secs(10)) / 20;
     timeout_at(hard_deadline, work).await.unwrap_or_else(|_| {

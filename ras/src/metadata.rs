@@ -209,8 +209,6 @@ fn escape_xml(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-// ---- parameters and actions that several agents share ------------------------------------------
-
 pub(crate) const LEASE_PARAMETER: Parameter = Parameter::new(
     "lease",
     "Time to stay open after each monitor",

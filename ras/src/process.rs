@@ -20,7 +20,8 @@ pub(crate) fn spawn_background_action(call: &AgentCall, action: &str) -> Result<
 
 /// Starts a new session, so that signals to the parent's session do not reach this process.
 pub(crate) fn detach_session() {
-    // `setsid` fails for a process group leader, such as a process started by hand from a shell.
+    // Ignore the error: `setsid` fails only for a process group leader, which this process is only
+    // if it was started by hand from a shell.
     let _ = setsid();
 }
 

@@ -23,33 +23,33 @@ fn address_responds_only_while_gate_is_open_and_lease_is_renewed() {
         |a| node.call_agent("vip", a, &[ip]),
     );
     // A probe must not create any nftables rules.
-    gate("monitor", &[]).assert_code(NOT_RUNNING);
-    vip("monitor").assert_code(NOT_RUNNING);
-    assert_eq!(node.run_shell("nft list ruleset").assert_code(SUCCESS), "");
+    gate("monitor", &[]).assert_exit_code(NOT_RUNNING);
+    vip("monitor").assert_exit_code(NOT_RUNNING);
+    assert_eq!(node.run_shell("nft list ruleset").assert_exit_code(SUCCESS), "");
 
-    vip("start").assert_code(SUCCESS);
-    let addresses = node.run_shell("ip -o address show dev site0").assert_code(SUCCESS);
+    vip("start").assert_exit_code(SUCCESS);
+    let addresses = node.run_shell("ip -o address show dev site0").assert_exit_code(SUCCESS);
     assert!(
         addresses.contains("192.0.2.10/24"),
         "interface and mask of the neighbour address: {addresses}"
     );
-    gate("stop", &[]).assert_code(SUCCESS);
+    gate("stop", &[]).assert_exit_code(SUCCESS);
     assert!(!can_ping_service(&client), "the address is set, but the gate is shut");
-    gate("start", &[]).assert_code(SUCCESS);
+    gate("start", &[]).assert_exit_code(SUCCESS);
     assert!(can_ping_service(&client));
     for _ in 0..2 {
-        gate("monitor", &[MONITOR_INTERVAL_PARAM]).assert_code(SUCCESS);
-        vip("monitor").assert_code(SUCCESS);
+        gate("monitor", &[MONITOR_INTERVAL_PARAM]).assert_exit_code(SUCCESS);
+        vip("monitor").assert_exit_code(SUCCESS);
     }
 
     // Recurring monitors extend a lease. Probes do not, so the lease then expires.
     let lease = ("lease", "3s");
-    gate("reload-agent", &[lease]).assert_code(SUCCESS);
+    gate("reload-agent", &[lease]).assert_exit_code(SUCCESS);
     for _ in 0..4 {
         std::thread::sleep(Duration::from_secs(1));
-        gate("monitor", &[lease, MONITOR_INTERVAL_PARAM]).assert_code(SUCCESS);
+        gate("monitor", &[lease, MONITOR_INTERVAL_PARAM]).assert_exit_code(SUCCESS);
     }
-    let output = gate("monitor", &[lease, ("level", "10")]).assert_code(SUCCESS);
+    let output = gate("monitor", &[lease, ("level", "10")]).assert_exit_code(SUCCESS);
     assert!(output.contains("192.0.2.10 is open for another "), "{output}");
     wait_for("the gate shuts without monitors", WAIT_TIMEOUT, || {
         gate("monitor", &[lease]).exit_code == NOT_RUNNING
@@ -60,11 +60,13 @@ fn address_responds_only_while_gate_is_open_and_lease_is_renewed() {
     assert!(!can_ping_service(&client), "a monitor reopened the shut gate");
 
     for _ in 0..2 {
-        vip("stop").assert_code(SUCCESS);
-        gate("stop", &[]).assert_code(SUCCESS);
+        vip("stop").assert_exit_code(SUCCESS);
+        gate("stop", &[]).assert_exit_code(SUCCESS);
     }
-    vip("monitor").assert_code(NOT_RUNNING);
-    assert!(node.run_shell("ip -o address show dev site0").output.contains("192.0.2.1/24"));
+    vip("monitor").assert_exit_code(NOT_RUNNING);
+    assert!(
+        node.run_shell("ip -o address show dev site0").stdout_or_stderr.contains("192.0.2.1/24")
+    );
 }
 
 #[test]
@@ -74,7 +76,7 @@ fn invalid_parameters_fail_start_with_reason_but_not_stop() {
         node.call_agent(agent, "validate-all", parameters)
             .assert_exit_reason(ERR_CONFIGURED, fragments);
         node.call_agent(agent, "start", parameters).assert_exit_reason(ERR_CONFIGURED, fragments);
-        node.call_agent(agent, "stop", parameters).assert_code(SUCCESS);
+        node.call_agent(agent, "stop", parameters).assert_exit_code(SUCCESS);
     };
     let ip = ("ip", "192.0.2.10");
     assert_rejected("gate", &[], &["ip is not set", "set it"]);
@@ -84,9 +86,10 @@ fn invalid_parameters_fail_start_with_reason_but_not_stop() {
     assert_rejected("vip", &[ip, ("cidr_netmask", "33")], &["cidr_netmask", "33"]);
     assert_rejected("vip", &[ip, ("lvs_support", "true")], &["lvs_support"]);
 
-    // Only the first monitor can detect that the lease is too short for its interval.
+    // The start succeeds, because only a recurring monitor knows its interval and can detect that
+    // the lease is too short for it.
     let short = [ip, ("lease", "5s"), ("interval", "10000")];
-    node.call_agent("gate", "start", &short).assert_code(SUCCESS);
+    node.call_agent("gate", "start", &short).assert_exit_code(SUCCESS);
     node.call_agent("gate", "monitor", &short)
         .assert_exit_reason(ERR_CONFIGURED, &["at least twice the interval"]);
 
@@ -103,7 +106,7 @@ fn invalid_parameters_fail_start_with_reason_but_not_stop() {
 fn kill_keeper(node: &Node) {
     let kill = "kill -9 $pid; while kill -0 $pid 2>/dev/null; do sleep 0.01; done";
     node.run_shell(&format!("read -r pid < /run/resource-agents/tierce-bgp-bgp.pid; {kill}"))
-        .assert_code(SUCCESS);
+        .assert_exit_code(SUCCESS);
 }
 
 #[test]
@@ -112,8 +115,10 @@ fn bgp_route_carries_term_as_med_until_keeper_exits() {
     let config = node.write_file("bird.conf", BGP_ROUTER_CONFIG);
     let socket = node.path("bird.ctl").display().to_string();
     let _bird = node.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
-    let route =
-        || node.run_shell(&format!("birdc -s {socket} -r show route 192.0.2.10/32 all")).output;
+    let route = || {
+        node.run_shell(&format!("birdc -s {socket} -r show route 192.0.2.10/32 all"))
+            .stdout_or_stderr
+    };
     let common = [
         ("prefix", "192.0.2.10/32"),
         ("peer", "127.0.0.1:1790"),
@@ -126,58 +131,59 @@ fn bgp_route_carries_term_as_med_until_keeper_exits() {
     let bgp =
         |action: &str, extra: &[_]| node.call_agent("bgp", action, &[&common[..], extra].concat());
 
-    bgp("monitor", &[]).assert_code(NOT_RUNNING);
+    bgp("monitor", &[]).assert_exit_code(NOT_RUNNING);
     bgp("start", &[]).assert_exit_reason(ERR_CONFIGURED, &["term", "set ticket"]);
-    bgp("start", &[("term", "7")]).assert_code(SUCCESS);
+    bgp("start", &[("term", "7")]).assert_exit_code(SUCCESS);
     wait_for("BIRD has it", WAIT_TIMEOUT, || route().contains("BGP.med: 4294967288"));
     assert!(route().contains("(65001,7)"), "{}", route());
-    bgp("monitor", &[("level", "10")]).assert_code(SUCCESS);
+    bgp("monitor", &[("level", "10")]).assert_exit_code(SUCCESS);
 
     // Draining adds the GRACEFUL_SHUTDOWN community, and stopping the drain removes it.
     let drain = |action: &str| node.call_agent("drain", action, &[("route", "bgp")]);
-    drain("start").assert_code(SUCCESS);
+    drain("start").assert_exit_code(SUCCESS);
     wait_for("it is drained", WAIT_TIMEOUT, || route().contains("(65535,0)"));
-    drain("monitor").assert_code(SUCCESS);
-    drain("stop").assert_code(SUCCESS);
+    drain("monitor").assert_exit_code(SUCCESS);
+    drain("stop").assert_exit_code(SUCCESS);
     wait_for("it is not drained", WAIT_TIMEOUT, || !route().contains("(65535,0)"));
-    bgp("stop", &[]).assert_code(SUCCESS);
+    bgp("stop", &[]).assert_exit_code(SUCCESS);
     wait_for("it is withdrawn", WAIT_TIMEOUT, || !route().contains("BGP.med"));
 
     // A clone stands by first, and takes over with a better metric.
     let clone = ("CRM_meta_promoted_max", "1");
-    bgp("start", &[clone]).assert_code(SUCCESS);
+    bgp("start", &[clone]).assert_exit_code(SUCCESS);
     wait_for("it stands by", WAIT_TIMEOUT, || route().contains("BGP.med: 4294967295"));
-    bgp("monitor", &[clone]).assert_code(SUCCESS);
-    bgp("promote", &[clone, ("term", "8")]).assert_code(SUCCESS);
-    bgp("monitor", &[clone]).assert_code(RUNNING_PROMOTED);
+    bgp("monitor", &[clone]).assert_exit_code(SUCCESS);
+    bgp("promote", &[clone, ("term", "8")]).assert_exit_code(SUCCESS);
+    bgp("monitor", &[clone]).assert_exit_code(RUNNING_PROMOTED);
     wait_for("it took over", WAIT_TIMEOUT, || route().contains("BGP.med: 4294967287"));
-    bgp("demote", &[clone]).assert_code(SUCCESS);
+    bgp("demote", &[clone]).assert_exit_code(SUCCESS);
     wait_for("it stands by again", WAIT_TIMEOUT, || route().contains("BGP.med: 4294967295"));
-    bgp("monitor", &[clone]).assert_code(SUCCESS);
+    bgp("monitor", &[clone]).assert_exit_code(SUCCESS);
 
     // The route disappears with the keeper process. A stop kills a frozen keeper.
     kill_keeper(&node);
     wait_for("a killed speaker's route goes", WAIT_TIMEOUT, || !route().contains("BGP.med"));
     bgp("monitor", &[MONITOR_INTERVAL_PARAM])
         .assert_exit_reason(NOT_RUNNING, &["no route is left"]);
-    bgp("start", &[("term", "9"), ("lease", "1s")]).assert_code(SUCCESS);
+    bgp("start", &[("term", "9"), ("lease", "1s")]).assert_exit_code(SUCCESS);
     wait_for("its lease ends without monitors", WAIT_TIMEOUT, || {
         bgp("monitor", &[]).exit_code == NOT_RUNNING
     });
-    bgp("start", &[("term", "9")]).assert_code(SUCCESS);
-    let keeper = node.run_shell("cat /run/resource-agents/tierce-bgp-bgp.pid").assert_code(SUCCESS);
-    node.run_shell(&format!("kill -STOP {keeper}")).assert_code(SUCCESS);
-    bgp("stop", &[("timeout", "3000")]).assert_code(SUCCESS);
+    bgp("start", &[("term", "9")]).assert_exit_code(SUCCESS);
+    let keeper =
+        node.run_shell("cat /run/resource-agents/tierce-bgp-bgp.pid").assert_exit_code(SUCCESS);
+    node.run_shell(&format!("kill -STOP {keeper}")).assert_exit_code(SUCCESS);
+    bgp("stop", &[("timeout", "3000")]).assert_exit_code(SUCCESS);
     wait_for("a frozen speaker's route goes", WAIT_TIMEOUT, || !route().contains("BGP.med"));
     assert_eq!(node.machine.processes().len(), 1, "{:?}", node.machine.processes());
 
     let unreachable_peer = [("peer", "127.0.0.1:1791"), ("term", "9"), ("timeout", "2000")];
     bgp("start", &unreachable_peer).assert_exit_reason(ERR_GENERIC, &["127.0.0.1", "refused"]);
-    bgp("monitor", &[]).assert_code(NOT_RUNNING);
+    bgp("monitor", &[]).assert_exit_code(NOT_RUNNING);
 }
 
-/// Has the session and the export filter, but lacks the kernel and pipe protocols that the agent
-/// requires.
+/// Configures the node's own BIRD with a BGP session and an export filter. It deliberately lacks
+/// the kernel and pipe protocols that the agent requires, so that `validate-all` has to print them.
 const LOCAL_BIRD_CONFIG: &str = "
 protocol device { }
 protocol bgp upstream {
@@ -198,8 +204,10 @@ fn bird_backend_announces_route_until_stop_withdraws_it() {
     let config = node.write_file("router.conf", BGP_ROUTER_CONFIG);
     let router = node.path("router.ctl").display().to_string();
     let _router = node.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &router]);
-    let route =
-        || node.run_shell(&format!("birdc -s {router} -r show route 192.0.2.10/32 all")).output;
+    let route = || {
+        node.run_shell(&format!("birdc -s {router} -r show route 192.0.2.10/32 all"))
+            .stdout_or_stderr
+    };
     let socket = node.path("own.ctl").display().to_string();
     let common = [("backend", "bird"), ("prefix", "192.0.2.10/32"), ("socket", &socket)];
     let bgp =
@@ -220,23 +228,23 @@ fn bird_backend_announces_route_until_stop_withdraws_it() {
     let agent = node.path("tierce/bgp").display().to_string();
     let lines = node
         .run_shell(&format!("{parameters} OCF_CHECK_LEVEL=10 {agent} validate-all; true"))
-        .assert_code(SUCCESS);
+        .assert_exit_code(SUCCESS);
     assert!(lines.contains("protocol kernel tierce4_kernel"), "{lines}");
     node.write_file("own.conf", &format!("{unprepared}{lines}"));
-    node.run_shell(&format!("birdc -s {socket} configure")).assert_code(SUCCESS);
+    node.run_shell(&format!("birdc -s {socket} configure")).assert_exit_code(SUCCESS);
     wait_for("it is ready", WAIT_TIMEOUT, || bgp("validate-all", &[level]).exit_code == SUCCESS);
 
-    bgp("start", &[term]).assert_code(SUCCESS);
+    bgp("start", &[term]).assert_exit_code(SUCCESS);
     wait_for("the router has it", WAIT_TIMEOUT, || route().contains("BGP.med: 4294967288"));
-    bgp("monitor", &[level, MONITOR_INTERVAL_PARAM]).assert_code(SUCCESS);
+    bgp("monitor", &[level, MONITOR_INTERVAL_PARAM]).assert_exit_code(SUCCESS);
     // The daemon keeps announcing after the keeper dies, so the monitor must fail.
     kill_keeper(&node);
     bgp("monitor", &[MONITOR_INTERVAL_PARAM]).assert_exit_reason(ERR_GENERIC, &["still announces"]);
-    bgp("stop", &[]).assert_code(SUCCESS);
+    bgp("stop", &[]).assert_exit_code(SUCCESS);
     wait_for("it is withdrawn", WAIT_TIMEOUT, || !route().contains("BGP.med"));
-    bgp("monitor", &[]).assert_code(NOT_RUNNING);
+    bgp("monitor", &[]).assert_exit_code(NOT_RUNNING);
     drop(local_bird);
-    bgp("stop", &[]).assert_code(SUCCESS);
+    bgp("stop", &[]).assert_exit_code(SUCCESS);
 }
 
 const OSPF_ROUTER_CONFIG: &str = r#"
@@ -262,8 +270,11 @@ fn ospf_route_is_announced_while_agent_runs() {
     let config = router.write_file("bird.conf", OSPF_ROUTER_CONFIG);
     let socket = router.path("bird.ctl").display().to_string();
     let _bird = router.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
-    let route =
-        || router.run_shell(&format!("birdc -s {socket} -r show route 192.0.2.10/32 all")).output;
+    let route = || {
+        router
+            .run_shell(&format!("birdc -s {socket} -r show route 192.0.2.10/32 all"))
+            .stdout_or_stderr
+    };
     let common = [
         ("prefix", "192.0.2.10/32"),
         ("interface", "site0"),
@@ -274,13 +285,13 @@ fn ospf_route_is_announced_while_agent_runs() {
     let ospf =
         |action: &str, extra: &[_]| node.call_agent("ospf", action, &[&common[..], extra].concat());
     let started_at = Instant::now();
-    ospf("start", &[("term", "7")]).assert_code(SUCCESS);
+    ospf("start", &[("term", "7")]).assert_exit_code(SUCCESS);
     println!("a start takes {:?} with hellos each second", started_at.elapsed());
     wait_for("BIRD has it", WAIT_TIMEOUT, || route().contains("OSPF.metric2: 16777207"));
-    ospf("monitor", &[("level", "10")]).assert_code(SUCCESS);
-    ospf("stop", &[]).assert_code(SUCCESS);
+    ospf("monitor", &[("level", "10")]).assert_exit_code(SUCCESS);
+    ospf("stop", &[]).assert_exit_code(SUCCESS);
     wait_for("it is withdrawn", WAIT_TIMEOUT, || !route().contains("OSPF.metric2"));
-    ospf("monitor", &[]).assert_code(NOT_RUNNING);
+    ospf("monitor", &[]).assert_exit_code(NOT_RUNNING);
     let options = common.map(|(name, value)| format!("-o {name}={value}")).join(" ");
     assert_passes_ocf_tester(&node, "ospf", &format!("{options} -o term=8"));
     let other =
@@ -302,15 +313,15 @@ fn dns_name_follows_newest_term_and_survives_stop() {
     let paris = |action: &str, extra: &[_]| site("paris", "192.0.2.10", action, extra);
     let oslo = |action: &str, extra: &[_]| site("oslo", "192.0.2.20", action, extra);
 
-    paris("monitor", &[]).assert_code(NOT_RUNNING);
-    paris("start", &[("term", "5")]).assert_code(SUCCESS);
+    paris("monitor", &[]).assert_exit_code(NOT_RUNNING);
+    paris("start", &[("term", "5")]).assert_exit_code(SUCCESS);
     assert_eq!(resolve_service_name(&node), "192.0.2.10");
-    paris("monitor", &[("level", "10")]).assert_code(SUCCESS);
-    paris("stop", &[]).assert_code(SUCCESS);
-    paris("monitor", &[]).assert_code(NOT_RUNNING);
+    paris("monitor", &[("level", "10")]).assert_exit_code(SUCCESS);
+    paris("stop", &[]).assert_exit_code(SUCCESS);
+    paris("monitor", &[]).assert_exit_code(NOT_RUNNING);
     assert_eq!(resolve_service_name(&node), "192.0.2.10", "a stop must keep the records");
 
-    oslo("start", &[("term", "6")]).assert_code(SUCCESS);
+    oslo("start", &[("term", "6")]).assert_exit_code(SUCCESS);
     paris("start", &[("term", "5")]).assert_exit_reason(ERR_PERM, &["oslo", "newer term 6"]);
     assert_eq!(resolve_service_name(&node), "192.0.2.20");
     // An unreachable secondary degrades the resource, but does not fail it.
@@ -318,11 +329,11 @@ fn dns_name_follows_newest_term_and_survives_stop() {
     oslo("monitor", &dead).assert_exit_reason(DEGRADED, &["127.0.0.1:54"]);
 
     // Without a term, the last start wins; and the former holder's monitor finds out.
-    paris("start", &[]).assert_code(SUCCESS);
+    paris("start", &[]).assert_exit_code(SUCCESS);
     assert_eq!(resolve_service_name(&node), "192.0.2.10");
-    paris("start", &[]).assert_code(SUCCESS); // the same site reuses its term
+    paris("start", &[]).assert_exit_code(SUCCESS); // the same site reuses its term
     let fence =
-        node.run_shell("dig +short @127.0.0.1 _ticket.www.demo.test TXT").assert_code(SUCCESS);
+        node.run_shell("dig +short @127.0.0.1 _ticket.www.demo.test TXT").assert_exit_code(SUCCESS);
     assert!(fence.contains("term=7 site=paris"), "{fence}");
     oslo("monitor", &[]).assert_exit_reason(ERR_PERM, &["paris", "term 7"]);
 }
@@ -331,9 +342,9 @@ fn assert_passes_ocf_tester(node: &Node, agent: &str, options: &str) {
     let path = node.path("tierce").join(agent).display().to_string();
     let result = node.run_shell(&format!("ocf-tester -n {agent} {options} {path} 2>&1"));
     assert!(
-        result.exit_code == 0 && result.output.contains("passed all tests"),
+        result.exit_code == 0 && result.stdout_or_stderr.contains("passed all tests"),
         "{agent}: {}",
-        result.output
+        result.stdout_or_stderr
     );
 }
 
@@ -360,10 +371,10 @@ fn agents_pass_ocf_tester_and_have_valid_metadata() {
         assert_passes_ocf_tester(&node, agent, tester_args);
     }
     let parameters = route.split("-o ").filter_map(|pair| pair.trim().split_once('='));
-    node.call_agent("bgp", "start", &parameters.collect::<Vec<_>>()).assert_code(SUCCESS);
+    node.call_agent("bgp", "start", &parameters.collect::<Vec<_>>()).assert_exit_code(SUCCESS);
     assert_passes_ocf_tester(&node, "drain", "-o route=bgp");
     for agent in AGENTS {
-        let xml = node.call_agent(agent, "meta-data", &[]).assert_code(SUCCESS);
+        let xml = node.call_agent(agent, "meta-data", &[]).assert_exit_code(SUCCESS);
         // Parse with the same options as Tierce's executor.
         let options = roxmltree::ParsingOptions { allow_dtd: true, ..Default::default() };
         let document = roxmltree::Document::parse_with_options(&xml, options).unwrap();
@@ -382,12 +393,12 @@ fn agents_pass_ocf_tester_and_have_valid_metadata() {
 fn ctdb_rejects_invalid_parameters_and_missing_lock_service() {
     let Some(node) = Node::new("ctdb", &[]) else { return };
     let socket = ("socket", "/nonexistent/ctdbd.socket");
-    node.call_agent("ctdb", "validate-all", &[("dead_time", "5s")]).assert_code(SUCCESS);
+    node.call_agent("ctdb", "validate-all", &[("dead_time", "5s")]).assert_exit_code(SUCCESS);
     for wrong in [("dead_time", "1s"), ("dead_time", "2500ms"), ("smb_conf", "a"), ("lock", "a")] {
-        node.call_agent("ctdb", "validate-all", &[wrong]).assert_code(ERR_CONFIGURED);
+        node.call_agent("ctdb", "validate-all", &[wrong]).assert_exit_code(ERR_CONFIGURED);
     }
     let not_installed = 5;
-    node.call_agent("ctdb", "start", &[socket]).assert_code(not_installed);
-    node.call_agent("ctdb", "monitor", &[socket]).assert_code(NOT_RUNNING);
-    node.call_agent("ctdb", "stop", &[socket]).assert_code(SUCCESS);
+    node.call_agent("ctdb", "start", &[socket]).assert_exit_code(not_installed);
+    node.call_agent("ctdb", "monitor", &[socket]).assert_exit_code(NOT_RUNNING);
+    node.call_agent("ctdb", "stop", &[socket]).assert_exit_code(SUCCESS);
 }

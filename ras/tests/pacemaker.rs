@@ -112,7 +112,7 @@ impl PacemakerCluster {
         node.write_file("etc/corosync.conf", &corosync);
         node.write_file("cib.xml", CIB.trim());
         node.run_shell(&format!("DIR={}\n{SETUP_SCRIPT}", node.path("").display()))
-            .assert_code(SUCCESS);
+            .assert_exit_code(SUCCESS);
         let corosync = node.spawn_daemon("/usr/sbin/corosync", &["-f"]);
         wait_for("corosync answers", WAIT_TIMEOUT, || {
             node.run_shell("corosync-cmapctl totem.version").exit_code == 0
@@ -124,13 +124,13 @@ impl PacemakerCluster {
     }
 
     fn status_contains(&self, text: &str) -> bool {
-        self.node.run_shell("crm_mon -1 --inactive").output.contains(text)
+        self.node.run_shell("crm_mon -1 --inactive").stdout_or_stderr.contains(text)
     }
 
     fn run_crm_ticket(&self, args: &str) {
         self.node
             .run_shell(&format!("crm_ticket --ticket shop --force {args}"))
-            .assert_code(SUCCESS);
+            .assert_exit_code(SUCCESS);
     }
 
     /// `pacemaker-execd` runs all resource actions, so SIGSTOP also suspends the monitors.
@@ -155,15 +155,16 @@ fn ticket_grant_starts_endpoint_and_revoke_stops_it() {
     let _bird = node.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
     let cluster = PacemakerCluster::new(node);
     let node = &cluster.node;
-    let metric = |metric: &str| {
+    let route_has_med = |route_has_med: &str| {
         let show = format!("birdc -s {socket} -r show route {SERVICE_ADDRESS}/32 all");
-        node.run_shell(&show).output.contains(&format!("BGP.med: {metric}"))
+        node.run_shell(&show).stdout_or_stderr.contains(&format!("BGP.med: {route_has_med}"))
     };
     wait_for("all resources are probed and stopped", WAIT_TIMEOUT, || {
-        cluster.node.run_shell("crm_mon -1 --inactive").output.matches("Stopped").count() == 3
+        cluster.node.run_shell("crm_mon -1 --inactive").stdout_or_stderr.matches("Stopped").count()
+            == 3
     });
     assert!(!can_ping_service(&client) && resolve_service_name(node).is_empty());
-    wait_for("the standby route has the worst MED", WAIT_TIMEOUT, || metric("4294967295"));
+    wait_for("the standby route has the worst MED", WAIT_TIMEOUT, || route_has_med("4294967295"));
 
     cluster.run_crm_ticket("--set-attr term --attr-value 7");
     let started_at = Instant::now();
@@ -173,14 +174,18 @@ fn ticket_grant_starts_endpoint_and_revoke_stops_it() {
         .until(|| resolve_service_name(node) == SERVICE_ADDRESS);
     println!("from the grant to the last resource's start: {:?}", started_at.elapsed());
     assert!(can_ping_service(&client));
-    wait_for("the route has the term's metric", WAIT_TIMEOUT, || metric("4294967288"));
+    wait_for("the route has the term's metric", WAIT_TIMEOUT, || route_has_med("4294967288"));
     let fence =
-        node.run_shell("dig +short @127.0.0.1 _ticket.www.demo.test TXT").assert_code(SUCCESS);
+        node.run_shell("dig +short @127.0.0.1 _ticket.www.demo.test TXT").assert_exit_code(SUCCESS);
     assert!(fence.contains("term=7 site=paris"), "the ticket's term counts: {fence}");
 
     // Each monitor renews the gate's lease, so the gate closes once monitors stop running.
     std::thread::sleep(Duration::from_secs(4));
-    assert!(can_ping_service(&client), "{}", node.run_shell("crm_mon -1 --inactive").output);
+    assert!(
+        can_ping_service(&client),
+        "{}",
+        node.run_shell("crm_mon -1 --inactive").stdout_or_stderr
+    );
     cluster.signal_execd(Signal::SIGSTOP);
     let started_at = Instant::now();
     Wait::new("a frozen manager's gate closes", WAIT_TIMEOUT)
@@ -192,10 +197,13 @@ fn ticket_grant_starts_endpoint_and_revoke_stops_it() {
 
     cluster.run_crm_ticket("--revoke");
     wait_for("all is stopped", WAIT_TIMEOUT, || {
-        cluster.node.run_shell("crm_mon -1 --inactive").output.matches("Stopped").count() == 3
+        cluster.node.run_shell("crm_mon -1 --inactive").stdout_or_stderr.matches("Stopped").count()
+            == 3
     });
     assert!(!can_ping_service(&client));
-    wait_for("the route stands by again", WAIT_TIMEOUT, || metric("4294967295"));
-    assert!(!node.run_shell("ip -o address show dev site0").output.contains(SERVICE_ADDRESS));
+    wait_for("the route stands by again", WAIT_TIMEOUT, || route_has_med("4294967295"));
+    assert!(
+        !node.run_shell("ip -o address show dev site0").stdout_or_stderr.contains(SERVICE_ADDRESS)
+    );
     assert_eq!(resolve_service_name(node), SERVICE_ADDRESS, "a stop must keep the DNS record");
 }

@@ -2,8 +2,8 @@
 //! interpreting those bytes as a script.
 //!
 //! Random bytes rarely get past a magic number or a length check, so each target supplies samples
-//! of its format. A one-byte script yields an unmodified sample, which keeps the corpus in step
-//! with the format.
+//! of its format. A one-byte script yields an unmodified sample. The corpus thus refers to samples
+//! instead of containing them, and stays useful when the format changes.
 //!
 //! Script layout: sample index, number of edits, then for each edit its kind, offset (two bytes)
 //! and value.

@@ -2,7 +2,7 @@
 //! numbers.
 //!
 //! [`fuzz`] and [`memory`] serve fuzz targets, [`scrape`] checks metrics, and [`route53`] simulates
-//! that service. The tests of this crate check repository-wide conventions.
+//! Amazon's DNS service. The tests of this crate check repository-wide conventions.
 
 #![allow(clippy::missing_errors_doc, reason = "callers are tests, which fail on any error")]
 

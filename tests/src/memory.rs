@@ -6,7 +6,8 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 thread_local! {
-    // Without destructors and without lazy initialisation, so that the allocator may use them.
+    // These have no destructor and no lazy initialisation, because either could allocate, and the
+    // allocator itself accesses them.
     static ALLOCATED: Cell<isize> = const { Cell::new(0) };
     static PEAK: Cell<isize> = const { Cell::new(0) };
 }
@@ -43,8 +44,8 @@ unsafe impl GlobalAlloc for CountingAllocator {
     }
 }
 
-/// Returns the call's result and its peak of additional bytes on this thread. The peak is 0 unless
-/// `CountingAllocator` is the global allocator.
+/// Returns the call's result, and the most heap bytes that this thread held during the call beyond
+/// those it held before. That peak is 0 unless `CountingAllocator` is the global allocator.
 pub fn measure_peak_heap<T>(call: impl FnOnce() -> T) -> (T, usize) {
     let before = ALLOCATED.get();
     PEAK.set(before);

@@ -1,7 +1,8 @@
 //! Seeded random numbers for tests and test tools.
 //!
-//! Regression tests and the table of mutants record seeds. So neither the generator (SplitMix64)
-//! nor the way in which a method consumes it may change. The `rand` crate does not promise that.
+//! Regression tests and the table of mutants record seeds, so a seed must always yield the same
+//! values. Neither the generator (SplitMix64) nor the way in which a method draws from it may
+//! change. The `rand` crate is not used, because it does not promise stable values.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
@@ -29,7 +30,7 @@ impl Random {
         self.0.next_u64()
     }
 
-    /// Returns a number in `0..bound`. A bound of 0 gives 0 and consumes nothing.
+    /// Returns a number in `0..bound`. A bound of 0 gives 0 and does not advance the generator.
     #[inline]
     pub fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { self.next_u64() % bound }
@@ -60,9 +61,9 @@ impl Random {
         probability > 0.0 && self.fraction() < probability
     }
 
-    /// Returns true with probability 1 / `calls`.
-    pub fn one_in(&mut self, calls: u64) -> bool {
-        self.below(calls) == 0
+    /// Returns true with probability 1 / `n`.
+    pub fn one_in(&mut self, n: u64) -> bool {
+        self.below(n) == 0
     }
 
     pub fn chance_percent(&mut self, rate: u64) -> bool {

@@ -43,7 +43,8 @@ impl FakeRoute53 {
         }
     }
 
-    /// Returns the one-line response. The commands are:
+    /// Sends a control command to the fake server, and returns its one-line response. The commands
+    /// are:
     ///
     /// - `get NAME TYPE` and `put NAME TYPE VALUE` read and write the zone.
     /// - `faults FAULT..` injects one fault into each of the next batches. `drop` and `500` break
@@ -56,7 +57,8 @@ impl FakeRoute53 {
         self.stdout_lines.next().and_then(Result::ok).expect("an answer")
     }
 
-    /// The server accepts the IDs `WRITER` and `READER`, both with the secret `secret`.
+    /// Writes an AWS credentials file, and returns its path. The server accepts the key IDs
+    /// `WRITER` and `READER`, both with the literal secret "secret".
     pub fn write_credentials(&self, id: &str, secret: &str) -> PathBuf {
         let path = self.ca_file.with_file_name("credentials");
         let text = format!("[default]\naws_access_key_id={id}\naws_secret_access_key={secret}\n");

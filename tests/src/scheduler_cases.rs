@@ -12,7 +12,8 @@ pub const CASES_TSV: &str = include_str!("../scheduler-cases.tsv");
 const SKIP_REMEDY: &str = "set TIERCE_SCHEDULER_CASES to the folder cts/scheduler of Pacemaker's \
      source (https://github.com/ClusterLabs/pacemaker, commit 0a519a6e6b)";
 
-/// Returns the directory that has `xml`, `exp` and `summary`, or records a skip.
+/// Returns the directory that has the subdirectories `xml`, `exp` and `summary`. If it is missing,
+/// records the test as skipped and returns `None`.
 pub fn cases_dir() -> Option<PathBuf> {
     let default = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/scheduler-cases");
     let dir = std::env::var_os("TIERCE_SCHEDULER_CASES").map_or(default, PathBuf::from);
@@ -20,7 +21,8 @@ pub fn cases_dir() -> Option<PathBuf> {
         .then_some(dir)
 }
 
-/// Returns the sorted paths of the input CIBs, or records a skip and returns none.
+/// Returns the sorted paths of the input CIBs. If the cases are missing, records the test as
+/// skipped and returns an empty list.
 pub fn input_paths() -> Vec<PathBuf> {
     let Some(dir) = cases_dir() else { return Vec::new() };
     let names = CASES_TSV.lines().skip(1).filter_map(|line| line.split('\t').next());

@@ -3,7 +3,8 @@
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-/// This metric's name is dictated by compatibility, so `promtool`'s complaint is ignored.
+/// `promtool` objects to the suffix `_count` on this metric. The complaint is ignored, because the
+/// name must stay compatible with ha_cluster_exporter.
 const IGNORED_LINT: &str = "ha_cluster_pacemaker_fail_count non-histogram and non-summary metrics";
 
 /// `response` is the raw HTTP response, including headers. `expected` lists metric names.

@@ -35,7 +35,7 @@ pub fn has_root() -> bool {
 #[track_caller]
 pub fn has_programs(programs: &[&str]) -> bool {
     let path = env::var_os("PATH").unwrap_or_default();
-    // Joining an absolute path ignores the directory.
+    // This also works for an absolute `name`, because `join` then discards `dir`.
     let is_installed = |name: &str| env::split_paths(&path).any(|dir| dir.join(name).exists());
     programs.iter().all(|name| require(is_installed(name), name, INSTALL_PACKAGES_REMEDY))
 }
@@ -63,7 +63,7 @@ pub fn require(is_present: bool, prerequisite: &str, remedy: &str) -> bool {
 }
 
 /// Like [`require`], for a prerequisite that `tests/run` cannot install, such as third-party data.
-/// All modes treat it alike.
+/// Strict mode and quick mode have no effect on this check.
 #[must_use]
 pub fn require_external(is_present: bool, prerequisite: &str, remedy: &str) -> bool {
     if !is_present {
@@ -88,7 +88,8 @@ fn record_skip(prerequisite: &str, remedy: &str) {
     }
 }
 
-/// Without nextest, the package stands for the binary, and the thread has the test's name.
+/// Returns `BINARY_ID TEST_NAME` from nextest's variables. Under `cargo test`, falls back to the
+/// package name and the thread name, which is the test's name.
 fn test_id() -> String {
     let binary = env::var("NEXTEST_BINARY_ID").or_else(|_| env::var("CARGO_PKG_NAME"));
     let test = env::var("NEXTEST_TEST_NAME").ok();

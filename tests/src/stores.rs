@@ -1,4 +1,5 @@
-//! Helpers for tests of stores that a program must refuse and leave untouched.
+//! Helpers for testing that a program refuses an on-disk store, such as one in an unknown format,
+//! and leaves its files unchanged.
 
 use std::collections::BTreeMap;
 use std::fs;

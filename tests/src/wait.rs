@@ -7,13 +7,13 @@
 //! |---|---|
 //! | fail the test on a timeout | [`wait_for`], [`wait_for_async`] |
 //! | logs in the report, a fixed interval, or an error value | [`Wait`] |
-//! | a timeout is a valid outcome, or the caller reports it | [`until`] |
+//! | a timeout is a valid outcome, or the caller reports it | [`poll_until`] |
 
 use std::fmt::Display;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-/// The pause after a cheap poll.
+/// The shortest pause of `PollPacing::Adaptive`. It applies after fast polls and early in a wait.
 const MIN_PAUSE: Duration = Duration::from_millis(4);
 const MAX_PAUSE: Duration = Duration::from_millis(300);
 
@@ -50,7 +50,8 @@ impl<T, E: Display> Observation for Result<T, E> {
     }
 }
 
-/// Returns `value` as `Ok` if it satisfies `predicate`, or else as `Err`, for a timeout's report.
+/// Returns `value` as `Ok` if it satisfies `predicate`. Otherwise returns it as `Err`, so that a
+/// wait that times out can report the last value.
 pub fn ok_if<T>(value: T, predicate: impl FnOnce(&T) -> bool) -> Result<T, T> {
     if predicate(&value) { Ok(value) } else { Err(value) }
 }
@@ -58,11 +59,12 @@ pub fn ok_if<T>(value: T, predicate: impl FnOnce(&T) -> bool) -> Result<T, T> {
 /// The report of a failed wait: what was awaited, the last observation, and the diagnostics.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Timeout(String);
+pub struct WaitTimeoutError(String);
 
 enum PollPacing {
-    /// A poll may start programs, and must not starve the daemons that it waits for. So a slow poll
-    /// is followed by a longer pause, of at most a tenth of the wait so far.
+    /// Pauses eight times as long as the poll took, because a poll that starts programs could
+    /// starve the daemons under test. The pause is capped at a tenth of the wait so far, and then
+    /// clamped to `MIN_PAUSE..=MAX_PAUSE`.
     Adaptive,
     Fixed(Duration),
     Proportional,
@@ -98,7 +100,8 @@ impl<'a> Wait<'a> {
         Self { pacing: PollPacing::Fixed(interval), ..self }
     }
 
-    /// Pauses for 2 % of the wait so far, and at least 0.3 ms, to measure times of any magnitude.
+    /// Pauses for 2 % of the wait so far, and at least 0.3 ms, so that short and long waits are
+    /// measured with a similar relative error.
     pub fn with_proportional_interval(self) -> Self {
         Self { pacing: PollPacing::Proportional, ..self }
     }
@@ -123,7 +126,7 @@ impl<'a> Wait<'a> {
     pub fn try_until<O: Observation>(
         self,
         mut poll: impl FnMut() -> O,
-    ) -> Result<O::Value, Timeout> {
+    ) -> Result<O::Value, WaitTimeoutError> {
         loop {
             match self.evaluate_poll(Instant::now(), poll())? {
                 ControlFlow::Break(value) => return Ok(value),
@@ -136,7 +139,7 @@ impl<'a> Wait<'a> {
     pub async fn try_until_async<O: Observation>(
         self,
         mut poll: impl AsyncFnMut() -> O,
-    ) -> Result<O::Value, Timeout> {
+    ) -> Result<O::Value, WaitTimeoutError> {
         loop {
             match self.evaluate_poll(Instant::now(), poll().await)? {
                 ControlFlow::Break(value) => return Ok(value),
@@ -149,7 +152,7 @@ impl<'a> Wait<'a> {
         &self,
         poll_started: Instant,
         observation: O,
-    ) -> Result<ControlFlow<O::Value, Duration>, Timeout> {
+    ) -> Result<ControlFlow<O::Value, Duration>, WaitTimeoutError> {
         let waited = self.started_at.elapsed();
         match observation.into_result() {
             Ok(value) => Ok(ControlFlow::Break(value)),
@@ -166,17 +169,17 @@ impl<'a> Wait<'a> {
         }
     }
 
-    fn timeout_error(&self, state: Option<String>) -> Timeout {
+    fn timeout_error(&self, state: Option<String>) -> WaitTimeoutError {
         let mut lines =
             vec![format!("timed out after {:?} waiting for: {}", self.timeout, self.description)];
         lines.extend(state.map(|state| format!("last observation: {state}")));
         lines.extend(self.diagnostics.as_ref().map(|collect| collect()));
-        Timeout(lines.join("\n"))
+        WaitTimeoutError(lines.join("\n"))
     }
 }
 
 #[track_caller]
-fn or_panic<T>(result: Result<T, Timeout>) -> T {
+fn or_panic<T>(result: Result<T, WaitTimeoutError>) -> T {
     match result {
         Ok(value) => value,
         Err(timeout) => panic!("{timeout}"),

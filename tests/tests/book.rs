@@ -67,7 +67,7 @@ fn tutorials_stay_within_command_and_config_line_limits() {
     }
 }
 
-/// A struct that a table of the config file is deserialized into.
+/// Describes one table of the config file, as parsed from the source of its Rust struct.
 struct ConfigTable {
     description: String,
     all_keys_optional: bool,
@@ -81,7 +81,8 @@ struct ConfigKey {
     is_optional: bool,
 }
 
-/// Relies on rustfmt's layout, with one field per line.
+/// Parses the `pub struct`s in Rust `source`, keyed by their names. Relies on rustfmt's layout,
+/// with one field per line.
 fn parse_config_tables(source: &str) -> BTreeMap<String, ConfigTable> {
     let mut tables = BTreeMap::new();
     let (mut description, mut name, mut has_default) = (String::new(), None::<String>, false);
@@ -140,8 +141,8 @@ fn value_syntax(rust_type: &str) -> &str {
         "PathBuf" => "\"path\"",
         "String" | "Profile" | "Role" | "FailoverMode" | "RegrantCondition" | "LossPolicy"
         | "PowerOffPolicy" | "DataDriver" | "LossLimit" | "Unit" | "NoStandbyPolicy"
-        | "RejoinPolicy" | "GateMode" | "ShutPolicy" | "IpNet" | "NetworkKind" | "RoutingDaemon"
-        | "RoutingProtocol" | "Manager" | "GuardMode" => "\"text\"",
+        | "RejoinPolicy" | "GateMode" | "ShutPolicy" | "IpNet" | "NetworkKind"
+        | "RoutingDaemon" | "RoutingProtocol" | "Manager" | "GuardMode" => "\"text\"",
         "bool" => "true, false",
         "Vec<String>" | "Vec<AlertKind>" => "[\"text\", ..]",
         "Vec<PathBuf>" => "[\"path\", ..]",

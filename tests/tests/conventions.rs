@@ -68,7 +68,8 @@ fn crate_dependencies_respect_layering() {
         for dependency in &user.dependencies {
             let used = &crates[dependency];
             assert!(user.kind != "core" || used.kind == "core", "{name} uses {dependency}");
-            // The resource agents read a CIB's durations, and ask a node for its locks.
+            // `tierce-ra` may use I/O-free core crates of a higher layer, because its resource
+            // agents parse CIB durations and request locks from a node.
             let is_exception = name == "tierce-ra" && used.kind == "core";
             assert!(layer(used) <= layer(user) || is_exception, "{name} uses {dependency}");
         }
@@ -95,7 +96,8 @@ fn no_program_is_built_with_mutants() {
     }
 }
 
-/// A further profile would let the packages differ from what the tests run.
+/// With a second optimized profile, the packaged binaries could differ from those that the tests
+/// run.
 #[test]
 fn release_is_the_only_optimized_profile() {
     let manifest = std::fs::read_to_string(repo_root().join("Cargo.toml")).expect("readable");

@@ -1,7 +1,7 @@
-//! The top-level modules of a crate depend on each other in one direction only.
+//! Checks that the top-level modules of each listed crate have no dependency cycle.
 //!
-//! A module depends on what its `crate::` and `super::` paths name. Comments and unit tests do not
-//! count. A name that the crate's root imports counts for the module that it comes from.
+//! A module depends on the modules that its `crate::` and `super::` paths name. Comments and unit
+//! tests do not count. If the crate root has `use a::X`, then `crate::X` is a dependency on `a`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
@@ -14,7 +14,8 @@ const CHECKED_CRATES: &[&str] = &[
     "site-agent/cluster/daemon",
 ];
 
-/// For each module: the modules that it uses, each with one file that does so.
+/// Maps each module to the modules that it uses, and each of those to one file that contains such a
+/// use.
 type ModuleGraph = BTreeMap<String, BTreeMap<String, String>>;
 
 /// Skips comment lines and the unit test module.
@@ -42,7 +43,7 @@ fn first_path_segments<'a>(path: &[&'a str]) -> Vec<&'a str> {
             "{" => depth += 1,
             "}" => depth -= 1,
             _ if index == 0 || depth == 1 && ["{", ","].contains(&path[index - 1]) => {
-                found.push(*token)
+                found.push(*token);
             }
             _ => {}
         }

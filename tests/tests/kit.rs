@@ -1,4 +1,5 @@
-//! Tests wait, skip and draw random numbers only through the kit, and skips reach the runner.
+//! Checks that tests use the test kit (`tierce_tests`) to wait, skip and draw random numbers, and
+//! that skips are written to the runner's skip log.
 
 use std::path::Path;
 use std::process::Command;
@@ -20,7 +21,7 @@ fn test_sources() -> Vec<(String, String)> {
     let extract = |(name, text): (String, String)| {
         let is_rust = Path::new(&name).extension().is_some_and(|extension| extension == "rs");
         let is_kit = name.starts_with("tests/src/") || name == file!();
-        // The lab is a program that operators install.
+        // The lab's source does not count as test code, because operators install that program.
         let is_test = name.contains("tests") && !name.starts_with("tests/lab/src/");
         let start = if is_test { 0 } else { text.find("\nmod tests {")? };
         (is_rust && !is_kit).then(|| (name, text[start..].to_owned()))
@@ -65,7 +66,7 @@ fn no_test_has_its_own_polling_loop() {
 fn no_test_has_its_own_skip_logic() {
     let marks = ["\"TIERCE_TESTS_STRICT", "\"TIERCE_TESTS_QUICK", "\"SKIPPED", "../shared/"];
     let mut found = test_lines_matching(|line| marks.iter().any(|mark| line.contains(mark)));
-    // The runner sets the modes and reports the skips.
+    // The test runner is exempt, because it sets these variables and reports the skips.
     found.retain(|line| !line.starts_with("tests/xtask/"));
     assert!(found.is_empty(), "use tierce_tests::skip: {found:#?}");
 }
@@ -80,7 +81,8 @@ fn no_test_has_its_own_random_generator() {
     assert!(found.is_empty(), "use tierce_tests::random: {found:#?}");
 }
 
-/// The modes are environment variables, so this test runs itself as a child for each case.
+/// Strict mode and quick mode are set by environment variables, so this test runs itself as a child
+/// process for each case.
 #[test]
 fn each_mode_runs_skips_or_fails_a_test() {
     const NAME: &str = "kit::each_mode_runs_skips_or_fails_a_test";

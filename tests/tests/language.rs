@@ -1,5 +1,5 @@
-//! Code and pages use the words of docs/glossary.md, fit into 100 columns, and name only files and
-//! headings that exist.
+//! Checks that code and documentation avoid retired words (docs/glossary.md has the current ones),
+//! fit into 100 columns, and name only files and headings that exist.
 
 use std::path::Path;
 use std::process::Command;
@@ -31,7 +31,8 @@ fn tracked_files(patterns: &[&str]) -> Vec<String> {
     names.lines().map(str::to_owned).collect()
 }
 
-/// The name and text of each Rust file, script and page, except for this file.
+/// Returns the path and text of each tracked Rust, Markdown, shell and TOML file. This file is left
+/// out, because it lists the retired words.
 pub(crate) fn read_sources() -> Vec<(String, String)> {
     let read =
         |name: String| Some((name.clone(), std::fs::read_to_string(repo_root().join(name)).ok()?));
@@ -73,7 +74,7 @@ fn no_retired_word_is_in_code_or_pages() {
     );
     let mut found = Vec::new();
     for (name, text) in read_sources() {
-        // HTML comments in the docs contain the names of test machines.
+        // Skip HTML comments in the docs, because they contain the names of test machines.
         for line in text.lines().filter(|line| !line.starts_with("<!--")).chain([name.as_str()]) {
             found.extend(
                 find_retired_word(line).map(|(old, new)| format!("{name}: {old}; write {new}")),
@@ -128,7 +129,8 @@ fn referenced_files_and_headings_exist() {
     let mut dead = Vec::new();
     for (name, text) in &sources {
         for line in text.lines() {
-            // In code, `a.rs` may be a field or a pattern. A page of the book never is.
+            // In code, a word like `a.rs` may be a field access or a pattern. So outside comments
+            // and Markdown, only paths that start with `docs/` count as references.
             let is_prose = is_markdown(name) || line.trim_start().starts_with("//");
             let words = line.split(|c: char| !c.is_alphanumeric() && !"/._-#*".contains(c));
             for word in words.map(|word| word.trim_end_matches('.')) {

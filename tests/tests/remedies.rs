@@ -1,4 +1,5 @@
-//! Product code takes each command that it recommends from `tierce_remedy` (decision 0052).
+//! Checks that product code hardcodes no `tierce` command in its messages. Recommended commands
+//! must come from `tierce_remedy` (decision 0052).
 
 use std::sync::LazyLock;
 
@@ -6,27 +7,29 @@ use regex_lite::Regex;
 
 use crate::language::read_sources;
 
-/// A string that follows one of these is help text, whose commands
-/// `site-agent/cli/src/remedy_tests.rs` checks.
+/// A string literal after one of these prefixes is help text. It is exempt here, because
+/// `site-agent/cli/src/remedy_tests.rs` checks its commands.
 const HELP_PREFIXES: &[&str] =
     &["after_help =", "override_usage =", "HELP: &str =", "EXAMPLES: &str =", "META_DATA: &str ="];
 
 /// Phrases that look like a command, but recommend none.
 const EXEMPT_PHRASES: &[&str] = &[
-    // These separate the domains of signatures and keys.
+    // These are domain-separation labels for signatures and keys.
     "tierce authority 1",
     "tierce invitation ",
     "tierce statement 1",
-    // The gate's table has the program's name.
+    // The gate's nftables table is also called `tierce`.
     "table inet tierce",
-    // The import recognizes an exported file by this mark, so it must outlast the command's name.
+    // The import recognizes an exported file by this line, so the line must stay the same even if
+    // the command is renamed.
     "# Made by `tierce config export booth`",
-    // These describe metrics.
+    // These occur in the help texts of metrics.
     "verdict of tierce status",
     "findings of tierce status",
 ];
 
-/// Matches a string literal. Comments and characters match too, because they can contain quotes.
+/// Captures a string literal in group 1. Comments and the character literal `'"'` match without a
+/// capture, so that their quotes are not taken for the start of a string.
 static STRING_LITERAL_REGEX: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r##"(?s)//[^\n]*|'\\?"'|(r#".*?"#|\br"[^"]*"|"(?:\\.|[^"\\])*")"##;
     Regex::new(pattern).expect("a valid pattern")
@@ -36,7 +39,7 @@ fn mentions_command(literal: &str) -> bool {
     let joined: String = literal.split("\\\n").map(str::trim_start).collect();
     let text = EXEMPT_PHRASES.iter().fold(joined, |text, phrase| text.replace(phrase, ""));
     text.match_indices("tierce ").any(|(offset, program)| {
-        // The provider in `ocf:tierce` and the directory `/run/tierce` have the same name.
+        // After `:` or `/`, the word is not a command, as in `ocf:tierce` or `/run/tierce`.
         !text[..offset].ends_with([':', '/'])
             && text[offset + program.len()..]
                 .starts_with(|c: char| c.is_ascii_lowercase() || c == '-')

@@ -1,7 +1,7 @@
 //! Checks third-party dependencies against `deploy/deny.toml`: licences, sources and banned crates.
 //!
-//! `cargo deny` reads the same file and also checks security advisories, but takes very long to
-//! build.
+//! `cargo deny` reads the same file and also checks security advisories. This test does not rely on
+//! that tool, because it takes very long to build.
 
 use std::collections::BTreeSet;
 use std::path::Path;

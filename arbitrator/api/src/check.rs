@@ -6,7 +6,7 @@ use tierce_remedy::Remedy;
 use crate::finding::Finding;
 
 tierce_ticket::keywords! {
-    /// The kind of an [`CheckOutcome`]. The best sorts first.
+    /// A [`CheckOutcome`] without its details. Grades sort from best to worst.
     pub enum Grade {
         /// Nothing is wrong.
         Good = "good",
@@ -63,7 +63,8 @@ impl Check {
         Self::new(name, CheckOutcome::Bad(Finding::site_fault(text, remedy)))
     }
 
-    /// Returns a good check if `condition` holds, and otherwise a bad one with the remedy `remedy`.
+    /// Returns a good check if `condition` holds, and otherwise a bad one. `text` is used in both
+    /// cases.
     pub fn from_condition(
         name: &str,
         condition: bool,

@@ -29,7 +29,7 @@ pub use crate::states::{
 use crate::units::Span;
 
 pub const API_VERSION: &str = "tierce/v1";
-/// Longest line either side accepts: a status with 16,384 tickets stays below.
+/// The longest line that either side accepts. A status with the maximum of 16,384 tickets fits.
 pub const MAX_LINE_BYTES: usize = 32 * 1024 * 1024;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -49,8 +49,9 @@ impl From<ControlOp> for Request {
 
 /// An operation that a client requests. The daemon validates all names.
 ///
-/// As a call, it yields [`Done`]. The variants that yield a view are `non_exhaustive`, so other
-/// crates can build them only through their typed requests in the module `query`.
+/// Sent directly as an RPC call, it returns a [`CommandSuccess`]. The variants that return
+/// something else are `non_exhaustive`, so that other crates must use their typed forms in the
+/// module `query`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum ControlOp {
@@ -141,13 +142,14 @@ pub enum ControlOp {
     Resume {
         name: String,
     },
-    /// A [`PlanView`] of a move, grant or revoke; changes nothing.
+    /// Returns a [`PlanView`] of a move or grant to `to`, or of a revoke if `to` is `None`. Changes
+    /// nothing.
     #[non_exhaustive]
     Plan {
         name: String,
         to: Option<String>,
     },
-    /// Decisions, newest first.
+    /// Returns up to `limit` decisions, newest first. With `name`, only those about that ticket.
     #[non_exhaustive]
     History {
         name: Option<String>,
@@ -172,13 +174,13 @@ pub enum ControlOp {
         site: String,
         evacuated: bool,
     },
-    /// Takes the lock of an evacuation, or releases it if there is no `note`.
+    /// Takes the lock that keeps two evacuations from running at the same time. If `note` is
+    /// `None`, releases the lock instead.
     SetEvacuationLock {
         site: String,
         id: u64,
         note: Option<String>,
     },
-    /// Declares the state of a site.
     DeclareSite {
         site: String,
         state: SiteState,
@@ -208,7 +210,7 @@ pub enum ControlOp {
     Dump {
         reason: String,
     },
-    /// The state of the alerts. `test` first queues a test event for each of them.
+    /// Returns the state of each alert hook. With `test`, first queues a test event for each hook.
     #[non_exhaustive]
     Alerts {
         test: bool,
@@ -230,7 +232,8 @@ pub enum ControlOp {
         tenant: String,
         purge: bool,
     },
-    /// This site of a pair takes the ticket without a majority; ends when the resources run.
+    /// In a cluster of only two sites, this site takes the ticket without a majority. Completes
+    /// when the resources run.
     ForceGrant {
         name: String,
         wait_ms: u64,
@@ -346,14 +349,15 @@ pub struct StatusView {
     pub alarms: Vec<AlarmView>,
     #[serde(rename = "certificate_days")]
     pub certificate_days_left: Option<f64>,
-    /// Set if the clock audit has found a fault in this site's clock.
+    /// Set if a comparison with the voters' clocks has shown that this site's clock is faulty.
     #[serde(default)]
     #[serde(rename = "distrusted")]
     pub clock_distrust_reason: Option<String>,
     /// The daemon's software version.
     #[serde(default)]
     pub version: String,
-    /// By ticket name. `None` if the daemon's release does not support evacuations.
+    /// The order in which an evacuation moves the tickets, by ticket name. `None` if the daemon's
+    /// version does not support evacuations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "order")]
     pub evacuation_order: Option<BTreeMap<String, EvacuationOrderView>>,
@@ -372,7 +376,8 @@ pub struct EvacuationOrderView {
     pub rank: u32,
 }
 
-/// The lock of an evacuation.
+/// A running evacuation. Its record in the ledger acts as a lock that keeps a second evacuation
+/// from starting.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EvacuationView {
     /// The site at which the command was run.
@@ -443,12 +448,12 @@ pub struct TicketView {
     pub warning: Option<Finding>,
     /// The longest network outage that never moves the ticket.
     pub blip_budget_ms: u64,
-    /// By site: the obstacle to a grant there, or an empty string.
+    /// Maps each site to the reason why it cannot get the ticket, or to an empty string if it can.
     #[serde(rename = "sites")]
     pub grant_blockers: BTreeMap<String, String>,
     /// Keys have the form "site/name" or "name".
     pub attributes: BTreeMap<String, String>,
-    /// Covers only the responding member.
+    /// The ticket's resources at the responding member. Those at other sites are not listed.
     pub resources: Vec<ResourceView>,
     /// The evidence behind the current grant that no previous holder still runs the services.
     pub proof: Option<Proof>,
@@ -458,7 +463,7 @@ pub struct TicketView {
     /// The last start that each site has reported, by site.
     #[serde(default)]
     pub starts: BTreeMap<String, StartView>,
-    /// Covers only the responding member.
+    /// The ticket's routes at the responding member. Those at other sites are not listed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<RouteView>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -520,7 +525,7 @@ pub struct CopyFacts {
     /// The subset of `copies` whose sites have a session.
     pub live_copies: Vec<CopyName>,
     pub is_moving: bool,
-    /// The lease time T.
+    /// The cluster's promise time (T in docs/protocol.md).
     pub lease: Duration,
     /// Changes when a copy's task must react at once, for example to a new holder or primary.
     pub state_hash: u64,
@@ -534,7 +539,8 @@ pub struct RouteView {
     #[serde(rename = "by")]
     pub announcer: String,
     pub peers: Vec<RoutePeer>,
-    /// Checks of the routing speaker. A bad one means that a switch-over would fail.
+    /// The health checks of the routing daemon that announces the route. A bad one means that a
+    /// switch-over would fail.
     pub checks: Vec<Check>,
 }
 
@@ -612,7 +618,7 @@ pub struct PlanView {
     #[serde(rename = "refused")]
     pub refusal: Option<Finding>,
     pub steps: Vec<PlanStep>,
-    /// A prediction, not a limit.
+    /// The predicted time for which the service is unavailable. The real outage may be longer.
     pub outage_ms: u64,
     /// Describes the data that could be lost.
     pub loss_window: String,
@@ -684,7 +690,7 @@ pub struct TenantView {
     #[serde(rename = "tickets")]
     pub ticket_count: u32,
     pub renewals: u64,
-    /// Counts only refusals due to the tenant's quota.
+    /// Counts only the connections that were refused because of the tenant's quota.
     #[serde(default)]
     #[serde(rename = "refused")]
     pub refused_connections: u64,

@@ -7,8 +7,8 @@ use tierce_remedy::{Tierce, remedy};
 use crate::control::{MemberView, Role, VotingStatus};
 use crate::finding::{Cause, Finding, Severity};
 
-/// A certificate that expires within this time is a fault. Renewal starts 30 days before expiry, so
-/// it has been failing for 16 days.
+/// A certificate that expires within this time is reported as a fault. Automatic renewal starts 30
+/// days before expiry, so by then renewal has been failing for 16 days.
 pub const CERTIFICATE_EXPIRY_MARGIN: Duration = Duration::from_hours(14 * 24);
 
 pub fn check_certificate_expiry(days_left: f64) -> Option<Finding> {
@@ -42,7 +42,8 @@ pub fn distrusted_clock_finding(reason: &str) -> Finding {
     Finding::site_fault(reason, remedy!("repair the clock, then: systemctl restart tierce-agent"))
 }
 
-/// Names `site` in one of its own findings, so that the finding reads the same at every site.
+/// Adds the name of `site` to a finding that this site made about itself, so that the finding also
+/// makes sense when shown at another site.
 pub fn prefix_with_site(site: &str, finding: &Finding) -> Finding {
     Finding::site_fault(
         format!("{site}: {}", finding.text),
@@ -50,10 +51,11 @@ pub fn prefix_with_site(site: &str, finding: &Finding) -> Finding {
     )
 }
 
-/// Reports a site whose file differs from that of `observer`, the site that made the view.
+/// Reports `member` if its configuration file differs in shared settings from that of `observer`,
+/// the site that produced the view.
 pub fn check_config_matches(member: &MemberView, observer: &str) -> Option<Finding> {
     (member.same_config == Some(false)).then(|| {
-        // Both sites report the same sentence.
+        // Sort the names, so that both sites report the same sentence.
         let mut pair = [member.name.as_str(), observer];
         pair.sort_unstable();
         let text = format!("the files of {} differ in shared settings", pair.join(" and "));

@@ -1,7 +1,8 @@
-//! The requests of the control socket whose response is a view.
+//! Typed forms of the control requests that return data, and the trait that a daemon implements to
+//! serve requests.
 //!
-//! Each of them travels as the [`ControlOp`] with the same fields. All other requests yield
-//! [`Done`].
+//! Each typed request is sent as the [`ControlOp`] variant with the same fields. All other variants
+//! return only a [`CommandSuccess`].
 
 use std::collections::BTreeMap;
 
@@ -72,7 +73,10 @@ macro_rules! queries {
             fn unsupported() -> Self::Error;
 
             /// Carries out a request that has no method of its own.
-            fn execute(&self, ask: ControlOp) -> impl Future<Output = Result<CommandSuccess, Self::Error>> + Send;
+            fn execute(
+                &self,
+                ask: ControlOp,
+            ) -> impl Future<Output = Result<CommandSuccess, Self::Error>> + Send;
 
             $(
                 #[doc = concat!("Answers [`", stringify!($name), "`]. The default refuses it.")]

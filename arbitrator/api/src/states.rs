@@ -98,9 +98,9 @@ tierce_ticket::keywords! {
     pub enum PlanStepKind {
         /// The ledger takes a decision.
         Decision = "decision",
-        /// The services stop. An earlier stop was measured.
+        /// The services stop. The prediction is the measured time of an earlier stop.
         MeasuredStop = "measured-stop",
-        /// The services stop. The stop budget stands in for a measurement.
+        /// The services stop. No stop has been measured, so the prediction is the stop budget.
         BudgetedStop = "budgeted-stop",
         /// The services start. The time is known.
         KnownStart = "known-start",
@@ -139,8 +139,8 @@ impl From<Severity> for Health {
 }
 
 impl From<&member::Participation> for Participation {
-    fn from(standing: &member::Participation) -> Self {
-        match standing {
+    fn from(participation: &member::Participation) -> Self {
+        match participation {
             member::Participation::NoCluster => Self::Unformed,
             member::Participation::ConfirmingStore => Self::Confirming,
             member::Participation::Active => Self::Active,

@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The longest duration that a file may name: a year. Anything longer is a typo.
+/// Parsing rejects a duration of more than a year, because it is almost certainly a typo.
 const MAX_DURATION: Duration = Duration::from_hours(366 * 24);
 
 /// Largest first, because `Display` picks the first unit that divides the duration.

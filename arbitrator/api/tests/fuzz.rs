@@ -9,8 +9,8 @@ use tierce_remedy::remedy;
 use tierce_tests::fuzz;
 
 fn seed_corpus() -> Vec<Vec<u8>> {
-    let ask =
-        |ask| serde_json::to_vec(&Request { api_version: "tierce/v1".to_owned(), operation: ask });
+    let encode_request =
+        |operation| serde_json::to_vec(&Request { api_version: "tierce/v1".to_owned(), operation });
     let name = || "web".to_owned();
     let requests = [
         Request::from(GetStatus { linear: true }).operation,
@@ -38,7 +38,7 @@ fn seed_corpus() -> Vec<Vec<u8>> {
         }),
     ];
     let replies = replies.iter().map(serde_json::to_vec);
-    requests.map(ask).into_iter().chain(replies).map(|l| l.expect("JSON")).collect()
+    requests.map(encode_request).into_iter().chain(replies).map(|l| l.expect("JSON")).collect()
 }
 
 #[test]

@@ -71,7 +71,7 @@ impl TenantBudget {
         if waited {
             Counters::increment(&self.counters.frames_delayed);
         }
-        // The semaphore is never closed.
+        // `permit` is always `Some`, because the semaphore is never closed.
         permit.map_or_else(Bytes::new, |permit| attach_permit(frame, permit))
     }
 

@@ -61,7 +61,7 @@ counters! {
     silent_drops,
     /// QUIC Retry packets sent to validate a client's address under load.
     retries_demanded,
-    /// Includes renewals and delivered invitation set-ups.
+    /// Also counts certificate renewals, and set-ups that were delivered for an invitation.
     joins_granted,
     crls_served,
     joins_refused,

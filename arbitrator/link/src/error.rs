@@ -110,7 +110,7 @@ pub enum Refusal {
     /// The certificate does not come from the tenant's authority.
     WrongCa,
     /// The certificate has expired or is not valid yet (check the wall clocks).
-    Expired,
+    OutsideValidityPeriod,
     /// The certificate is on the tenant's revocation list.
     Revoked,
     /// The certificate is malformed or not a member's, or the handshake signature is invalid.
@@ -131,7 +131,7 @@ pub enum Refusal {
     Timeout,
     /// The peer sent invalid data after the TLS handshake.
     ProtocolViolation,
-    /// The two members have a better connection already.
+    /// The two members already have another connection, which both ends prefer.
     DuplicateConnection,
     /// This member has neither the tenant's authority nor the requested invitation.
     JoinNotServed,
@@ -146,7 +146,7 @@ impl Refusal {
     pub const ALL: [Self; 18] = [
         Self::UnknownTenant,
         Self::WrongCa,
-        Self::Expired,
+        Self::OutsideValidityPeriod,
         Self::Revoked,
         Self::BadCertificate,
         Self::NameMismatch,
@@ -169,7 +169,7 @@ impl Refusal {
         match self {
             Self::UnknownTenant => "unknown-tenant",
             Self::WrongCa => "wrong-ca",
-            Self::Expired => "expired",
+            Self::OutsideValidityPeriod => "expired",
             Self::Revoked => "revoked",
             Self::BadCertificate => "bad-certificate",
             Self::NameMismatch => "name-mismatch",
@@ -194,7 +194,9 @@ impl Refusal {
             Self::WrongCa => {
                 remedy!("join this member to the tenant's own authority ({})", Verb::Join)
             }
-            Self::Expired => remedy!("check the wall clocks, then rotate the certificate"),
+            Self::OutsideValidityPeriod => {
+                remedy!("check the wall clocks, then rotate the certificate")
+            }
             Self::Revoked => remedy!("invite the member again if it should rejoin"),
             Self::BadCertificate => remedy!("issue the certificate again ({})", Tierce::PkiRotate),
             Self::NameMismatch => remedy!("correct the name or the address of the peer"),
@@ -234,7 +236,7 @@ impl Refusal {
     fn from_tls_alert(alert: u64) -> Self {
         match alert {
             48 => Self::WrongCa,
-            45 => Self::Expired,
+            45 => Self::OutsideValidityPeriod,
             44 => Self::Revoked,
             42 | 43 | 46 | 51 => Self::BadCertificate,
             49 => Self::UnknownTenant,
@@ -277,7 +279,8 @@ pub(crate) fn classify_handshake_error(error: &ConnectionError) -> (Refusal, Ref
             };
             (refusal.unwrap_or(Refusal::Other), RefusedBy::Peer)
         }
-        // quinn closes a dropped connection with code 0. The dialler has chosen another address.
+        // quinn sends code 0 when a connection is dropped. A dialler does that when it has
+        // connected through another address.
         ConnectionError::ApplicationClosed(c) if c.error_code.into_inner() == 0 => {
             (Refusal::DuplicateConnection, RefusedBy::Peer)
         }
@@ -385,9 +388,9 @@ impl Diagnose for PkiError {
                 Diagnosis::nothing_changed(format!("{}: {source}", path.display()))
                     .with_remedy(remedy!("check the path, its owner and the disk"))
             }
-            Self::InvalidFile { path, reason: detail } => Diagnosis::new(format!(
+            Self::InvalidFile { path, reason: operation } => Diagnosis::new(format!(
                 "{}: \
-                 {detail}",
+                 {operation}",
                 path.display()
             ))
             .with_effect("the file is not used")
@@ -434,8 +437,8 @@ impl Diagnose for PkiError {
                      created",
                 )
             }
-            Self::Crypto { operation: detail, reason: cause } => {
-                Diagnosis::nothing_changed(format!("{detail}: {cause}"))
+            Self::Crypto { operation, reason: cause } => {
+                Diagnosis::nothing_changed(format!("{operation}: {cause}"))
                     .with_remedy(remedy!("report this as a defect"))
             }
         }

@@ -23,7 +23,7 @@ pub struct FrameTooLarge {
 ///
 /// # Errors
 ///
-/// Fails if `len` exceeds `limit` or `u32::MAX_DURATION`.
+/// Fails if `len` exceeds `limit` or `u32::MAX`.
 pub fn encode_frame_header(
     len: usize,
     limit: usize,

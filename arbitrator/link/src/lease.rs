@@ -1,9 +1,9 @@
 //! The connection on which the nodes of a site poll its active node for the leases that they may
 //! use.
 //!
-//! Several machines may have a site's certificate. One of them runs the site's member, and the
-//! others follow it. Requests and responses are opaque here. Only machines with the site's own
-//! certificate are accepted.
+//! Several machines may have a site's certificate. One of them, the active node, runs the site's
+//! member, and the others follow it. The active node accepts queries only from machines with that
+//! certificate. This module carries requests and responses as bytes, without decoding them.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,61 +1,69 @@
 //! Every bound of the link, and the settings that a daemon may choose, in one place.
 //!
-//! An arbitrator serves 2,000 connections of unrelated tenants in 300 MB. So each connection may
-//! use only a little memory, and each tenant's work is metered. A client that has not shown a
-//! certificate yet gets the smallest allowance of all.
+//! An arbitrator must serve 2,000 connections of unrelated tenants in 300 MB. So each connection
+//! may use only a little memory, and each tenant's work is metered. The strictest limits apply to
+//! clients that have not shown a certificate yet.
 
 use std::time::Duration;
 
 use crate::error::LinkError;
 
-/// Larger state is sent in parts; snapshots use 256 KiB each.
+/// Anything larger must be split across several frames. Ledger snapshots are sent in chunks of 256
+/// KiB.
 pub const MAX_FRAME_BYTES: usize = 4 << 20;
 /// Larger than the current hello, which leaves room for fields of later versions.
 pub const MAX_HELLO_BYTES: usize = 256;
-/// Must fit a certificate, the CA certificate and a CRL.
+/// Large enough for a response that holds a certificate, the CA certificate and a CRL.
 pub const MAX_JOIN_MESSAGE_BYTES: usize = 256 << 10;
 /// Longest join string: eight addresses of the longest DNS name fit.
 pub const MAX_JOIN_STRING_BYTES: usize = 4_096;
-/// Applies to each join string and to each peer.
+/// The most `host:port` addresses that one join string or one peer may list.
 pub const MAX_ADDRESSES: usize = 8;
-/// Longest text of one address: a DNS name of 253 and a port.
+/// Enough for a DNS name of the maximum 253 bytes, a colon and a port.
 pub const MAX_ADDRESS_BYTES: usize = 260;
 /// Limits the socket addresses that are dialled for one resolved host name.
 pub const MAX_DIAL_TARGETS: usize = 16;
-/// Per connection. This is about 5 MB/s, more than a snapshot or a report needs.
+/// Limits the incoming packets of each connection. This is about 5 MB/s, more than a snapshot or a
+/// report needs.
 pub const MAX_PACKETS_PER_SECOND: u32 = 4_000;
 pub const PACKET_BURST: u32 = 8_000;
 /// Bounds the table of per-connection packet limiters. A large arbitrator has 2,000 connections.
 pub const MAX_TRACKED_SENDERS: usize = 8_192;
-/// Limits one tenant's unprocessed input to 8 MiB and to a small part of the shared event queue.
+/// The slots that one tenant's unprocessed messages may occupy. This limits the tenant to 8 MiB
+/// (see `QUEUE_SLOT_BYTES`) and to a small part of the shared event queue.
 pub const TENANT_QUEUE_SLOTS: u32 = 128;
 /// Every message occupies at least one slot, however small it is.
 pub const QUEUE_SLOT_BYTES: usize = 64 << 10;
-/// A frame costs one token, plus one for each multiple of this size, because large frames take more
-/// work.
+/// An incoming frame costs one token of its tenant's `frames_per_second` quota, plus one for each
+/// multiple of this size, because large frames take more work.
 pub const FRAME_BYTES_PER_TOKEN: usize = 4 << 10;
-/// Applies separately to joins and to renewals. Each costs a signature and two disk syncs.
+/// Applies separately to joins and to certificate renewals. The limit is low, because each request
+/// costs a signature and up to two disk syncs.
 pub const MAX_CONCURRENT_JOINS: usize = 8;
 /// Limits join connections that have not sent a request yet. At the limit, the oldest is closed.
 pub const MAX_IDLE_JOIN_CONNECTIONS: usize = 128;
 /// Enforced by both client and server.
 pub const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Can be large, because [`VERDICT_TIMEOUT`] keeps each request short.
+/// Limits the open requests in which half of a split site asks whether it may continue. The limit
+/// can be high, because [`VERDICT_TIMEOUT`] keeps each request short.
 pub const MAX_CONCURRENT_VERDICTS: usize = 1_024;
-/// Enforced by both sides. Short enough for several attempts within a verdict's lease.
+/// Enforced by both client and server. It is short, so that a client can try several times before
+/// its last verdict expires.
 pub const VERDICT_TIMEOUT: Duration = Duration::from_secs(1);
 pub const MAX_VERDICT_MESSAGE_BYTES: usize = 128;
-/// Small, because each report reads and compresses recordings.
+/// The limit is low, because building a diagnostic report reads and compresses recorded events,
+/// which is expensive.
 pub const MAX_CONCURRENT_REPORTS: usize = 3;
 pub const MAX_CONCURRENT_TENANT_REPORTS: usize = 2;
 /// Enforced by both sides. Allows for tens of megabytes over a slow link.
 pub const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A member that is not reached within this time is left out of a report.
 pub const REPORT_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The compressed size, per process.
+/// Limits the compressed diagnostic report that one process returns.
 pub const MAX_REPORT_BYTES: usize = 64 << 20;
-/// Shared by lease and relay connections. A site has at most a few dozen nodes.
-pub const MAX_FOLLOWERS: usize = 128;
+/// Limits the lease-query and control-relay connections from the site's other nodes, counted
+/// together. A site has at most a few dozen nodes.
+pub const MAX_FOLLOWER_CONNECTIONS: usize = 128;
 /// Enforced by both sides, and also used as the connect timeout.
 pub const LEASE_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Limits connecting to the site's active agent, not the duration of the relayed command.
@@ -68,9 +76,10 @@ pub const MAX_PKI_FILE_BYTES: u64 = 16 << 20;
 pub const MAX_TENANTS: usize = 10_000;
 /// Bounds the resources that unauthenticated clients can hold.
 pub const MAX_OPEN_HANDSHAKES: usize = 256;
-/// Concurrent dial attempts. A site has a handful of peers and never waits for this. A process that
-/// dialled thousands at once would spend all its time on handshakes, time them out and start again.
-/// Measured: 2,000 at once on half a core never settle.
+/// Without this limit, a process that dialled thousands of peers at once would spend all its time
+/// on handshakes, time them out and start again. In a measurement on half a core, 2,000
+/// simultaneous dials never settled. A site has only a handful of peers, so it never reaches the
+/// limit.
 pub const MAX_CONCURRENT_DIALS: usize = 64;
 /// From this many open handshakes on, a client must first prove that it owns its address.
 pub const ADDRESS_VALIDATION_THRESHOLD: usize = 192;
@@ -91,8 +100,8 @@ pub const INCOMING_BUFFER_TOTAL_BYTES: u64 = 4 << 20;
 /// The default; `Ca::with_certificate_lifetime` overrides it.
 pub const MEMBER_CERTIFICATE_LIFETIME: Duration = Duration::from_hours(90 * 24);
 pub const CA_CERTIFICATE_LIFETIME: Duration = Duration::from_hours(3_650 * 24);
-/// Certificates begin this long before they are issued, so that a member whose wall clock is an
-/// hour slow still takes part.
+/// A certificate's validity starts this long before it is issued, so that a member whose wall clock
+/// is an hour slow still accepts it.
 pub const CERTIFICATE_BACKDATE: Duration = Duration::from_mins(70);
 
 /// Limits that keep one tenant from starving the others on a shared socket.
@@ -122,26 +131,28 @@ impl Default for TenantQuota {
 pub struct Settings {
     /// Application protocols between members, the preferred first.
     pub alpns: Vec<Vec<u8>>,
-    /// I4 requires at most k·P, for the renewal period P and k tolerated losses.
+    /// QUIC closes a connection that is silent for this long. By rule I4 of `docs/protocol.md`,
+    /// this is at most the lease renewal period times the number of renewals that may be lost.
     pub idle_timeout: Duration,
     /// Only the dialling side sends keep-alives. This should equal the renewal period.
     pub keep_alive_interval: Duration,
     /// After sending for this long without an answer, the link drops a connection and dials again.
     /// It does not wait for the idle timeout or for quinn's growing retransmission interval.
     pub dead_after: Duration,
-    /// Assumed round trip before the first measurement; the first retransmission of a handshake
-    /// comes after three of these.
+    /// The round-trip time that QUIC assumes until it has measured one. A handshake is first
+    /// retransmitted after three times this duration.
     pub initial_rtt: Duration,
     /// One attempt at all addresses of a peer takes at most this long.
     pub dial_timeout: Duration,
-    /// Head start of each address over the next.
+    /// The delay between dialling one address of a peer and dialling the next, which gives
+    /// preferred addresses a head start.
     pub dial_stagger: Duration,
     /// Backoff is measured from the start of one dial attempt to the start of the next.
     pub backoff_min: Duration,
     pub backoff_max: Duration,
     /// Applies separately to the TLS handshake and to the hello of an incoming connection.
     pub handshake_timeout: Duration,
-    /// Across all tenants.
+    /// Counts the connections of all tenants together.
     pub max_connections: usize,
     /// New handshakes that are answered per second. The rest get no answer, and honest clients
     /// retry.
@@ -163,18 +174,20 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// `tolerated_losses` is the number of consecutive renewals that may be lost (k). Values below
-    /// 3 count as 3.
+    /// Derives the timeouts from the lease renewal `period`. `tolerated_losses` is the number of
+    /// consecutive renewals that may be lost; values below 3 count as 3.
     pub fn for_renewal_period(period: Duration, tolerated_losses: u32) -> Self {
         let k = tolerated_losses.max(3);
         Self {
             alpns: vec![crate::alpn::MEMBER_ALPN.to_vec()],
             idle_timeout: period * k,
             keep_alive_interval: period,
-            // Two unanswered pings. That is below the idle timeout, so it triggers first.
+            // Allows for two unanswered keep-alives. This is shorter than the idle timeout, so the
+            // link detects a dead peer before QUIC does.
             dead_after: period * 5 / 2,
-            // Handshakes are repeated after 180 and 540 ms: a peer that comes back is found within
-            // half a second, and a slow path costs two small packets more.
+            // With this estimate, QUIC retransmits a handshake after 180 and 540 ms, so a peer that
+            // comes back is found within half a second. On a slow path, the only cost is two
+            // needless packets.
             initial_rtt: Duration::from_millis(60),
             dial_timeout: Duration::from_secs(1),
             dial_stagger: Duration::from_millis(100),
@@ -185,9 +198,10 @@ impl Settings {
             handshakes_per_second: 500,
             handshake_burst: 2_000,
             event_queue_capacity: 1_024,
-            // One step of a member may answer all clients of a site (64, plus 32 commands of its
-            // own) and send as many entries. A frame that does not fit is lost, and its client gets
-            // an unknown outcome after ten seconds. 64 was too small. The queue grows on demand.
+            // In one step, a member may answer all pending requests of a site (64 from clients and
+            // 32 from the site itself) and send as many ledger entries, so a capacity of 64 is too
+            // small. A frame that does not fit is lost, and its client gets an unknown outcome
+            // after ten seconds. A large capacity is cheap, because the queue allocates on demand.
             frame_queue_capacity: 1_024,
             frame_queue_bytes: 8 << 20,
             shutdown_timeout: Duration::from_secs(1),

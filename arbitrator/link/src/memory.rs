@@ -1,8 +1,9 @@
 //! Heap memory, counted per tenant.
 //!
-//! A tenant's data grows when it is decoded, and ends up in many places. So this module does not
-//! estimate. The allocator stores in front of each block which tenant's work requested it. That
-//! tenant is credited when the block is freed, on any thread.
+//! A tenant's memory use is hard to estimate, because its data grows when decoded and ends up in
+//! many places. So the allocator measures it: a header in front of each block names the account of
+//! the tenant that allocated the block. That account is credited when the block is freed, on any
+//! thread.
 //!
 //! An allocation never fails because of a budget. The tenant's tasks check their account between
 //! steps. In a program without `MeteredAllocator`, all accounts stay at zero.
@@ -48,12 +49,13 @@ impl MemoryAccount {
         self.used_bytes.load(Relaxed)
     }
 
-    /// `usize::MAX_DURATION` until a budget is set.
+    /// Returns `usize::MAX` until a budget is set.
     pub fn budget_bytes(&self) -> usize {
         self.budget_bytes.load(Relaxed)
     }
 
-    /// Changes the budget, with effect from the tenant's next step.
+    /// Changes the budget. Nothing is freed here; the tenant's tasks notice the change when they
+    /// next check the account.
     pub fn set_budget(&self, bytes: usize) {
         self.budget_bytes.store(bytes, Relaxed);
     }
@@ -105,7 +107,8 @@ impl MeteredAllocator {
     }
 }
 
-/// The layout of a block with its owner in front, and the offset of the caller's part.
+/// Returns `layout` extended by a `BlockOwner` header in front, and the offset of the caller's data
+/// within it.
 fn layout_with_header(layout: Layout) -> Option<(Layout, usize)> {
     Layout::new::<BlockOwner>().extend(layout).ok()
 }
@@ -141,12 +144,13 @@ unsafe fn alloc_with_header(
     }
 }
 
-/// The start, layout and owner of a block.
+/// Returns the start and the layout of the whole block, header included, and the block's owner.
 ///
 /// # Safety
 /// [`alloc_with_header`] has returned `ptr` for this layout, and the block is not freed.
 unsafe fn read_block_header(ptr: *mut u8, layout: Layout) -> (*mut u8, Layout, BlockOwner) {
-    // SAFETY: `take` has computed the same offset, and has written the owner there.
+    // SAFETY: `alloc_with_header` computed the same layout and offset, and wrote the owner at the
+    // start of the block.
     unsafe {
         let (block_layout, offset) = layout_with_header(layout).unwrap_unchecked();
         let block = ptr.sub(offset);

@@ -1,7 +1,8 @@
 //! Connects the other nodes of a site to the control socket of the site's active agent.
 //!
-//! Only a machine with the site's own certificate gets through. Such a machine could act for the
-//! site itself, so it gains no right. The bytes are opaque here.
+//! Only a machine with the site's own certificate is accepted. Such a machine could run the site's
+//! agent itself, so the relay gives it no new privilege. The relay copies bytes without decoding
+//! them.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,5 +1,6 @@
-//! Locks that ignore poisoning. A panic ends a daemon (`abort_on_panic`), and in tests only the
-//! first panic matters. No lock of this crate is held across an await.
+//! Locks that ignore poisoning. A panic normally aborts the daemon (`abort_on_panic`), so nothing
+//! sees the poisoned lock, and in tests only the first panic matters. No lock of this crate is held
+//! across an await.
 
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 

@@ -1,14 +1,14 @@
 //! TLS 1.3 for many tenants on one socket: which certificate each client is shown, and which
 //! certificates are trusted.
 //!
-//! This file keeps a member of tenant A from speaking as a member of tenant B on a shared
-//! arbitrator. There are three checks, and each alone catches an honest mistake:
+//! On a shared arbitrator, three checks together keep a member of one tenant from posing as a
+//! member of another:
 //! - the server's certificate is chosen by the tenant in the server name, and by nothing else;
 //! - a client's certificate is checked against the authority of the tenant that *it* names;
 //! - after the handshake (`link::accept`) the two tenants must be the same.
 //!
-//! There is no resumption and no 0-RTT. A resumed session would skip the check of certificates, and
-//! with it expiry, revocation and the third check.
+//! Session resumption and 0-RTT are disabled, because a resumed session would skip certificate
+//! verification, including the checks of expiry, revocation and tenant.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -38,8 +38,6 @@ use crate::identity::{Identity, Tenant};
 use crate::limits::TenantQuota;
 use crate::pki::{CertInfo, Crl, Fingerprint, MemberCredentials, PkiError, parse_identity};
 use crate::sync::{lock, read_lock, write_lock};
-
-// --- one tenant -----------------------------------------------------------------------------
 
 /// Immutable; a reload replaces the whole value.
 #[derive(Debug)]
@@ -147,9 +145,8 @@ impl TenantTable {
     }
 }
 
-// --- server side ----------------------------------------------------------------------------
-
-/// One configuration serves all tenants. The auxiliary protocols are offered after `alpns`.
+/// Builds the one configuration that serves all tenants. It offers the member protocols in `alpns`
+/// first, and then the request protocols, such as join and report.
 pub(crate) fn server_config(
     table: &Arc<TenantTable>,
     alpns: &[Vec<u8>],
@@ -242,8 +239,9 @@ impl ClientCertVerifier for TenantClientVerifier {
     }
 }
 
-/// All authorities of a tenant have the same name, so a certificate from another of them looks like
-/// a bad signature. This reports the real cause to both sides.
+/// If a tenant's authority is replaced, the old and the new one have the same subject name. A
+/// certificate from the wrong one then fails with `BadSignature`. Mapping that to `UnknownIssuer`
+/// tells both sides the real cause.
 fn map_bad_signature_to_unknown_issuer(error: TlsError) -> TlsError {
     match error {
         TlsError::InvalidCertificate(CertificateError::BadSignature) => {
@@ -265,8 +263,6 @@ fn verify_signature(
     verify_tls13_signature(message, cert, dss, &crypto_provider().signature_verification_algorithms)
 }
 
-// --- client side ----------------------------------------------------------------------------
-
 /// Records why the local verification of the server failed. The dialler needs this, because quinn's
 /// error has only an alert number.
 #[derive(Debug, Clone, Default)]
@@ -283,7 +279,7 @@ impl VerifyFailureSlot {
                 CertificateError::Expired
                 | CertificateError::ExpiredContext { .. }
                 | CertificateError::NotValidYet
-                | CertificateError::NotValidYetContext { .. } => Refusal::Expired,
+                | CertificateError::NotValidYetContext { .. } => Refusal::OutsideValidityPeriod,
                 CertificateError::Revoked => Refusal::Revoked,
                 CertificateError::NotValidForName
                 | CertificateError::NotValidForNameContext { .. } => Refusal::NameMismatch,

@@ -76,7 +76,7 @@ mod tests {
         let allowed = (0..100_000u64)
             .filter(|i| bucket.try_take(start + Duration::from_micros(i * 100)))
             .count();
-        // 10 s at 1,000/s and the burst of 100.
+        // The loop spans 10 s, so expect 10,000 refilled tokens plus the initial burst of 100.
         assert!((10_098..=10_101).contains(&allowed), "{allowed}");
     }
 

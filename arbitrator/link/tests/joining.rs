@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::common::*;
 use tierce_link::join::{JOIN_ALPN, fetch_crl, join, renew_certificate};
-use tierce_link::pki::{Fingerprint, InviteState, RevocationTarget};
+use tierce_link::pki::{Fingerprint, InvitationState, RevocationTarget};
 use tierce_link::{Ca, JoinError, JoinRefusal, JoinString, LinkEvent, Refusal, Role};
 use tokio::time::sleep;
 
@@ -48,8 +48,8 @@ async fn join_succeeds_once_and_replay_is_refused() {
     let occupied = join(&invitation, &fixture.member_dir("north")).await.unwrap_err();
     assert!(matches!(occupied, JoinError::AlreadyJoined(_)), "{occupied}");
     let listing = fixture.ca.inventory().unwrap();
-    assert_eq!(listing.invites.len(), 1);
-    assert_eq!(listing.invites[0].state, InviteState::Used);
+    assert_eq!(listing.invitations.len(), 1);
+    assert_eq!(listing.invitations[0].state, InvitationState::Used);
     assert_eq!(arb.link.counters().joins_granted, 1);
     assert_eq!(arb.link.counters().joins_refused, 1);
 }
@@ -71,7 +71,8 @@ async fn join_retries_when_connection_dies_after_handshake() {
         let (mut buffer, mut clients, mut handshake_sent) = (vec![0; 65_536], Vec::new(), false);
         while let Ok((len, source)) = relay.recv_from(&mut buffer).await {
             let destination = if source == server {
-                // A Retry or a bare acknowledgement is much shorter than the server's handshake.
+                // Recognise the server's handshake by its size: a Retry or a bare acknowledgement
+                // also has a long header, but is much shorter.
                 handshake_sent |= buffer[0] & LONG_HEADER != 0 && len >= 1_200;
                 *clients.last().unwrap()
             } else {
@@ -112,7 +113,7 @@ async fn expired_join_string_is_refused() {
     sleep(Duration::from_millis(2_100)).await;
     let error = join(&invitation, &fixture.member_dir("north")).await.unwrap_err();
     assert!(matches!(error, JoinError::Refused(JoinRefusal::Expired)), "{error}");
-    assert_eq!(fixture.ca.inventory().unwrap().invites[0].state, InviteState::Expired);
+    assert_eq!(fixture.ca.inventory().unwrap().invitations[0].state, InvitationState::Expired);
 }
 
 #[tokio::test]
@@ -229,7 +230,7 @@ async fn unreachable_error_lists_attempted_address() {
     let error = join(&invitation, &fixture.member_dir("north")).await.unwrap_err();
     match error {
         JoinError::Unreachable { failed_attempts } => {
-            assert!(failed_attempts.contains(&addresses[0]), "{failed_attempts}")
+            assert!(failed_attempts.contains(&addresses[0]), "{failed_attempts}");
         }
         other => panic!("{other}"),
     }

@@ -1,9 +1,9 @@
 //! Measures an arbitrator's memory and CPU use with 2,000 connections. Ignored by default, because
 //! it takes minutes.
 //!
-//! `cargo nextest run --release -p tierce-link --run-ignored all -E 'test(two_thousand)'
-//! --no-capture`. The arbitrator is this process; the sites are a second one (this test binary
-//! again), so that the memory measured is the arbitrator's own.
+//! Run it with `cargo nextest run --release -p tierce-link --run-ignored all -E
+//! 'test(two_thousand)' --no-capture`. The sites run in a child process of the same test binary, so
+//! that only the arbitrator's memory is measured.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -23,7 +23,7 @@ const PKI_DIR_ENV: &str = "TIERCE_LINK_SCALE_DIR";
 const ARBITRATOR_ADDR_ENV: &str = "TIERCE_LINK_SCALE_ADDR";
 
 fn scale_settings() -> Settings {
-    // The specification's figure assumes two renewals per second and k = 6.
+    // The memory target assumes two lease renewals per second, of which six in a row may be lost.
     Settings {
         event_queue_capacity: 8_192,
         ..Settings::for_renewal_period(Duration::from_millis(500), 6)

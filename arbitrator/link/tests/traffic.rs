@@ -31,7 +31,8 @@ async fn two_sites_and_an_arbitrator_exchange_datagrams_and_frames() {
     let (north, south) = (fixture.start_site("north"), fixture.start_site("south"));
     north.dial(&arb.identity, &[arb.addr()]);
     south.dial(&arb.identity, &[arb.addr()]);
-    // Only one site dials, because crossed dials may lose data on the superseded connection.
+    // Only one site dials the other. If both did, one of the two connections would be closed, and
+    // data sent on it could be lost.
     north.dial(&south.identity, &[south.addr()]);
     let mut nodes = [arb, north, south];
     wait_for_async("everybody sees two peers", EVENT_TIMEOUT, async || {
@@ -270,7 +271,8 @@ async fn partition_is_detected_before_idle_timeout_and_heals_quickly() {
     assert_eq!(reason, DownReason::PeerUnresponsive);
     let bound = settings.keep_alive_interval + settings.dead_after + Duration::from_millis(400);
     assert!(noticed < bound, "noticed after {noticed:?}");
-    // Long enough for quinn's own back-off to have grown to seconds.
+    // Keep the partition until quinn's own retransmission interval would have grown to seconds. The
+    // link must still reconnect quickly.
     sleep(Duration::from_secs(3)).await;
     proxy.restore_traffic();
     let start = Instant::now();
@@ -331,7 +333,7 @@ async fn killed_peer_reconnects_within_a_second_of_restart() {
     site.wait_for_up(&id).await;
     arb.kill();
     site.wait_for_event("Down", |e| matches!(e, LinkEvent::Down { .. }).then_some(())).await;
-    // Long enough for every back-off to have grown to its bound.
+    // Keep the peer down until the site's dial backoff has grown to its maximum.
     sleep(Duration::from_millis(2_300)).await;
     let arb = KillableMember::start(&dir, addr);
     let start = Instant::now();

@@ -57,14 +57,14 @@ async fn expired_certificate_is_refused_by_client_and_server() {
     drop(site);
     let mut site = TestMember::start(&short, test_settings());
     site.dial(&arb.identity, &[arb.addr()]);
-    site.wait_for_refusal(Refusal::Expired, RefusedBy::Peer).await;
-    arb.wait_for_refusal(Refusal::Expired, RefusedBy::Local).await;
+    site.wait_for_refusal(Refusal::OutsideValidityPeriod, RefusedBy::Peer).await;
+    arb.wait_for_refusal(Refusal::OutsideValidityPeriod, RefusedBy::Local).await;
     // A client must refuse an expired server too.
     let mut old = TestMember::start(&old_arb, test_settings());
     let mut fresh = fixture.start_site("fresh");
     fresh.dial(&old.identity, &[old.addr()]);
-    fresh.wait_for_refusal(Refusal::Expired, RefusedBy::Local).await;
-    old.wait_for_refusal(Refusal::Expired, RefusedBy::Peer).await;
+    fresh.wait_for_refusal(Refusal::OutsideValidityPeriod, RefusedBy::Local).await;
+    old.wait_for_refusal(Refusal::OutsideValidityPeriod, RefusedBy::Peer).await;
 }
 
 #[tokio::test]
@@ -327,7 +327,8 @@ fn restored_authority_recovers_revocations_from_local_member() {
     assert!(fixture.ca.publish_crl(&north).unwrap());
     replace_dir_with_copy(&fixture.member_dir("copy"), &fixture.ca_dir());
     assert_eq!(revoked_member_names(&fixture.ca), [] as [&str; 0]);
-    // The restored CRL first has as many entries as the member's, and then more.
+    // The restored authority has forgotten that x is revoked. It must recover that from north's
+    // CRL, and keep it through further revocations.
     for (member, expected) in [("y", &["x", "y"][..]), ("z", &["x", "y", "z"])] {
         fixture.ca.revoke(&RevocationTarget::Member(member_name(member))).unwrap();
         assert!(fixture.ca.publish_crl(&north).unwrap());
@@ -447,7 +448,8 @@ fn credentials_load_at_every_step_of_rotation() {
     fixture.ca.rotate_member_credentials(&dir).unwrap();
     let (new_cert, new_key) = (read("cert.pem"), read("key.pem"));
     let both = [&new_key[..], b"\n", &old_key].concat();
-    // The states that the renames pass through, in order.
+    // These are the combinations of files that a rotation passes through, in order. A crash can
+    // leave any of them.
     for (cert, key) in
         [(&old_cert, &old_key), (&old_cert, &both), (&new_cert, &both), (&new_cert, &new_key)]
     {
@@ -531,9 +533,9 @@ fn revoking_or_removing_member_cancels_open_invitation() {
     fixture.ca.revoke(&RevocationTarget::Member(member_name("x"))).unwrap();
     fixture.ca.revoke_removed_member(&member_name("y"), soon).unwrap();
     fixture.ca.revoke_members_by_name(&[member_name("z")]).unwrap();
-    let invitations = fixture.ca.inventory().unwrap().invites;
+    let invitations = fixture.ca.inventory().unwrap().invitations;
     let open = invitations
         .iter()
-        .map(|invitation| invitation.state == tierce_link::pki::InviteState::Open);
+        .map(|invitation| invitation.state == tierce_link::pki::InvitationState::Open);
     assert_eq!(open.collect::<Vec<_>>(), [true, false, false, false]);
 }

@@ -1,8 +1,9 @@
 //! The boot marker: a store's last sequence number, kept on a tmpfs that no backup contains (R5c).
 //!
-//! A store cannot detect by itself that it was rolled back. Other members can, but one of them may
-//! be down when this process restarts, and waiting for it would cost a lease. So each durable write
-//! is also recorded here. Until the machine reboots, the marker shows whether any write is missing.
+//! A store cannot detect by itself that it was rolled back to a backup. The other members can, but
+//! one of them may be down when this process restarts, and a lease could expire during the wait for
+//! it. So the marker records the sequence number of each durable write. Until the machine reboots,
+//! a store that ends before that number is known to be rolled back.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
@@ -15,7 +16,8 @@ pub(crate) struct BootMarker {
     path: PathBuf,
     file: File,
     last_written_seq: Option<u64>,
-    /// The last record that a process before this one knew to be durable.
+    /// The sequence number that an earlier process left in the marker. `None` if none has written
+    /// the marker since the machine booted.
     pub(crate) seq_at_open: Option<u64>,
 }
 
@@ -52,7 +54,8 @@ impl BootMarker {
         Ok(Self { path, file, last_written_seq: None, seq_at_open })
     }
 
-    /// Call this only for a store that is known to be complete.
+    /// Call this only for a store that is known not to be rolled back, because the next process
+    /// trusts any store that reaches `seq`.
     pub(crate) fn record_durable_seq(&mut self, seq: u64) -> std::io::Result<()> {
         if self.last_written_seq.replace(seq) == Some(seq) {
             return Ok(());

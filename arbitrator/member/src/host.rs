@@ -62,7 +62,8 @@ pub struct HostOptions {
     pub listen_addr: SocketAddr,
     pub link_settings: Settings,
     /// The directory for boot markers (R5c). A reboot must empty it, and no backup may contain it.
-    /// Without one, a member that restarts waits for the confirmation of all others.
+    /// With `None`, a restarted member waits until all others confirm that its store was not rolled
+    /// back.
     pub boot_marker_dir: Option<PathBuf>,
 }
 
@@ -86,7 +87,8 @@ pub struct MemberOptions {
     pub pki_dir: PathBuf,
     /// The digest of the settings that all sites must share. It is zero at arbitrators.
     pub settings_digest: [u8; 16],
-    /// `None` at arbitrators, which never found a cluster.
+    /// The members and timing with which a site creates a new cluster. `None` for arbitrators,
+    /// which never create one.
     pub founding_plan: Option<FoundingPlan>,
     /// Tried before the addresses in the ledger. Arbitrators never dial.
     pub peers: Vec<PeerAddress>,
@@ -223,10 +225,11 @@ impl Host {
                 marker_seq,
             });
         }
-        let age = StoreAge { open_count: recovered.incarnation, record_count: store_seq };
+        let store_counters =
+            StoreAge { open_count: recovered.incarnation, record_count: store_seq };
         let journal_info = JournalInfo {
             store_id: recovered.store_id.0,
-            age,
+            store_counters,
             is_known_complete: marked_seq.is_some(),
         };
         let member = restore_member(&options, journal_info, &recovered.records)?;
@@ -265,7 +268,7 @@ impl Host {
         let identity = self.validate_new_identity(options)?;
         let SiteJournal {
             store_id: store,
-            age,
+            store_counters: age,
             is_known_complete: is_complete,
             records,
             requests: writes,
@@ -273,7 +276,7 @@ impl Host {
         } = journal;
         let (mut member, key) = restore_member(
             options,
-            JournalInfo { store_id: store, age, is_known_complete: is_complete },
+            JournalInfo { store_id: store, store_counters: age, is_known_complete: is_complete },
             &records,
         )?;
         member.step(clocks::now(), Input::ActiveUntil(HolderTime::default()));
@@ -384,8 +387,8 @@ impl Host {
     }
 }
 
-/// Routes the link's events to their members. If a queue is full, the message is dropped. The
-/// protocol tolerates the loss of any message.
+/// Routes the link's events to their members. A message for a member whose queue is full is
+/// dropped, because the protocol tolerates the loss of any message.
 async fn route_link_events(
     mut events: mpsc::Receiver<LinkEvent>,
     inputs: Routes<String, TaskInput>,
@@ -425,7 +428,8 @@ async fn route_link_events(
         let changes_peers = matches!(event, LinkEvent::Up { .. } | LinkEvent::Down { .. });
         let input = TaskInput::Link(event);
         if changes_peers {
-            // `Up` and `Down` must not be lost. The member frees a queue slot within one step.
+            // Wait for room, because `Up` and `Down` must not be lost. The wait is short, because
+            // the member frees a queue slot with each input that it handles.
             let _ = sender.send(input).await;
         } else if sender.try_send(input).is_err() {
             tracing::debug!(tenant, "a message found no room");
@@ -433,8 +437,8 @@ async fn route_link_events(
     }
 }
 
-/// A member that is down is dialled twice a second, perhaps for days, so repeated refusals are
-/// logged only at intervals.
+/// Logs the same refusal of the same peer as a warning only once per `REFUSAL_LOG_INTERVAL`. A
+/// member that is down is redialled continuously, perhaps for days, which would flood the log.
 #[derive(Debug, Default)]
 struct RefusalLogThrottle(HashMap<(String, Refusal), Instant>);
 
@@ -473,7 +477,7 @@ fn random_id() -> Result<[u8; 16], HostError> {
 #[derive(Clone, Copy)]
 struct JournalInfo {
     store_id: [u8; 16],
-    age: StoreAge,
+    store_counters: StoreAge,
     is_known_complete: bool,
 }
 
@@ -504,7 +508,7 @@ fn restore_member(
         name: options.name.clone(),
         role: options.role,
         store: StoreId(journal_info.store_id),
-        store_age: journal_info.age,
+        store_age: journal_info.store_counters,
         store_known_intact: journal_info.is_known_complete,
         incarnation: Incarnation(incarnation),
         seed: u64::from_le_bytes(seed),

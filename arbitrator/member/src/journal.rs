@@ -13,9 +13,9 @@ use crate::boot_marker::BootMarker;
 #[derive(Debug)]
 pub struct SiteJournal {
     pub store_id: [u8; 16],
-    /// The count of openings includes the current one.
-    pub age: StoreAge,
-    /// True only if a rollback is ruled out (R5c).
+    /// The `open_count` in here already includes the current opening of the journal.
+    pub store_counters: StoreAge,
+    /// True only if the journal is certain not to have been rolled back to an older copy (R5c).
     pub is_known_complete: bool,
     /// The last checkpoint, followed by all later records.
     pub records: Vec<OwnedRecord>,
@@ -35,7 +35,7 @@ pub enum SiteJournalRequest {
         is_checkpoint: bool,
         records: Vec<OwnedRecord>,
     },
-    /// The other members have confirmed that nothing is missing.
+    /// Records that the other members have confirmed that this journal was not rolled back.
     MarkComplete,
 }
 
@@ -148,9 +148,12 @@ impl Journal {
         }
     }
 
-    /// Updates the boot marker, or marks a site journal complete. Call it before any message
-    /// reveals the new age, and only while the member participates, which proves its store
-    /// complete.
+    /// Records that the journal was not rolled back, so that a restart need not wait for the other
+    /// members to confirm it. A disk journal writes `seq` to its boot marker; a site journal is
+    /// sent `MarkComplete` once.
+    ///
+    /// Call this before any message tells a peer about record `seq`. Call it only while the member
+    /// is `Participation::Active`, because only then is a rollback ruled out.
     pub(crate) fn record_durable_seq(&mut self, seq: u64) {
         match self {
             Self::Disk { boot_marker: marker, .. } => {

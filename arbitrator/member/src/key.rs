@@ -1,7 +1,8 @@
-//! A store's Ed25519 key (R21).
+//! The Ed25519 key with which a member signs its protocol statements. Each store has its own (R21).
 //!
 //! The private key is the journal's first record. So it moves with the journal between the nodes of
-//! a site, and it does not depend on any certificate. The core never gets it.
+//! a site, and it does not depend on any certificate. The protocol core can request signatures, but
+//! never sees the private key.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
@@ -32,13 +33,13 @@ impl SigningKey {
         Ok(Self { seed, key_pair: pair, public_key: public, has_verified: AtomicBool::new(false) })
     }
 
-    /// Returns true if `verify` ran since the last call. The task then yields, because verification
-    /// is expensive.
+    /// Returns true if `verify` ran since the last call. An arbitrator's member task then yields to
+    /// other tenants, because verification is expensive.
     pub(crate) fn take_verified_flag(&self) -> bool {
         self.has_verified.swap(false, Ordering::Relaxed)
     }
 
-    /// The seed must be written only to the journal.
+    /// The seed is the private key, so it must be written nowhere but to the journal.
     pub(crate) fn private_seed(&self) -> &[u8; 32] {
         &self.seed
     }

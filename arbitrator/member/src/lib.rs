@@ -5,15 +5,15 @@
 //! arbitrator has one member for each tenant. Each member is a task that owns its core. Other code
 //! talks to it through a [`MemberHandle`], and gets [`MemberEvent`]s from it.
 //!
-//! The driver asserts these duties:
+//! The core relies on this crate for these guarantees:
 //! - Writes are carried out in order.
 //! - No message leaves before the write that it depends on is durable.
 //! - A failed write ends the member for good (R6).
 //! - The clocks are read again for every step. A timer only wakes the task.
 //!
-//! This crate decides nothing about tickets, and never waits. If a queue is full, protocol messages
-//! are dropped, because the protocol tolerates their loss. Holder commands and journal writes must
-//! not be lost, so an overflow of those stops the member.
+//! This crate decides nothing about tickets, and a member's task never waits for room in a queue.
+//! If a queue is full, protocol messages are dropped, because the protocol tolerates their loss.
+//! Holder commands and journal writes must not be lost, so an overflow of those stops the member.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 

@@ -1,4 +1,5 @@
-//! One member's task. It owns the core, passes inputs to it, and carries out its effects.
+//! One member's task. It owns the protocol state machine (the "core"), passes inputs to it, and
+//! carries out its effects.
 
 pub(crate) mod authority;
 mod event_loop;
@@ -26,14 +27,15 @@ use tierce_ticket::registry::RegistryEvent;
 use tierce_ticket::time::ClockReadings;
 use tierce_wire::Channel;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant as Timer;
+use tokio::time::Instant as TokioInstant;
 
 use crate::clocks;
 use crate::host::{PeerAddress, RECORD_KIND, peer_identity};
 use crate::journal::{Journal, JournalCompletion};
 use crate::key::SigningKey;
 
-/// Per member. A larger backlog means that the disk cannot keep up.
+/// Limits one member's submitted journal writes. If more than this many others wait behind them,
+/// the disk cannot keep up, and the member stops.
 pub(crate) const MAX_OUTSTANDING_WRITES: usize = 1_024;
 /// Two events for each of 16,384 tickets, plus headroom.
 const EVENT_QUEUE_CAPACITY: usize = 40_960;
@@ -83,7 +85,8 @@ pub enum MemberEvent {
         name: MemberName,
         reason: String,
     },
-    /// The member has stopped for good (R6): go into the safe state and end the process.
+    /// The member has stopped for good (R6). A site's agent must go into the safe state and exit.
+    /// At an arbitrator, only this tenant is affected.
     Fatal(String),
 }
 
@@ -113,7 +116,7 @@ pub struct MemberCounters {
     messages_out: AtomicU64,
     malformed_messages: AtomicU64,
     send_failures: AtomicU64,
-    renewals_answered: AtomicU64,
+    renewals_received: AtomicU64,
     journal_writes: AtomicU64,
     write_latency_us: AtomicU64,
     core_steps: AtomicU64,
@@ -127,8 +130,8 @@ pub struct MemberCountersSnapshot {
     pub malformed_messages: u64,
     /// Excludes messages that were skipped because the peer was known to be disconnected.
     pub send_failures: u64,
-    /// Counted when a peer's renewal request arrives.
-    pub renewals_answered: u64,
+    /// Counts peers' lease renewal requests, whether or not they are granted.
+    pub renewals_received: u64,
     pub journal_writes: u64,
     /// An exponentially weighted moving average, with a weight of 1/8 for each new write.
     pub write_latency_us: u64,
@@ -147,7 +150,7 @@ impl MemberCounters {
             messages_out: read(&self.messages_out),
             malformed_messages: read(&self.malformed_messages),
             send_failures: read(&self.send_failures),
-            renewals_answered: read(&self.renewals_answered),
+            renewals_received: read(&self.renewals_received),
             journal_writes: read(&self.journal_writes),
             write_latency_us: read(&self.write_latency_us),
             core_steps: read(&self.core_steps),
@@ -159,7 +162,7 @@ impl MemberCounters {
 #[derive(Clone, Debug)]
 pub struct MemberHandle {
     input_tx: mpsc::Sender<TaskInput>,
-    stats: Arc<MemberCounters>,
+    counters: Arc<MemberCounters>,
 }
 
 impl std::fmt::Debug for TaskInput {
@@ -178,12 +181,12 @@ impl std::fmt::Debug for TaskInput {
 }
 
 impl MemberHandle {
-    pub(crate) fn new(input: mpsc::Sender<TaskInput>, stats: Arc<MemberCounters>) -> Self {
-        Self { input_tx: input, stats }
+    pub(crate) fn new(input: mpsc::Sender<TaskInput>, counters: Arc<MemberCounters>) -> Self {
+        Self { input_tx: input, counters }
     }
 
-    /// The protocol bounds the wait. The outcome is `Unknown` if the member stops after the command
-    /// was queued.
+    /// Waits for the command's outcome. No timeout is needed, because the protocol core has its
+    /// own. The outcome is `Unknown` if the member stops after the command was queued.
     pub async fn execute_command(&self, command: Command) -> Outcome {
         let unknown_outcome = || Outcome::Unknown { reason: "the member has ended".to_owned() };
         let (reply, outcome) = oneshot::channel();
@@ -198,8 +201,8 @@ impl MemberHandle {
     }
 
     /// Runs the closure inside the member's task, and returns `None` if the member has stopped. The
-    /// member never waits for its event receiver, so the task that drains the events should spawn
-    /// this call instead of awaiting it.
+    /// task that receives the member's events should spawn this call instead of awaiting it,
+    /// because the event queue could overflow while it waits.
     pub async fn inspect<R: Send + 'static>(
         &self,
         inspect: impl FnOnce(&Member, ClockReadings) -> R + Send + 'static,
@@ -230,8 +233,8 @@ impl MemberHandle {
         self.input_tx.try_send(TaskInput::SetPeerAddresses(peers)).map_err(|_| MemberUnavailable)
     }
 
-    pub fn stats(&self) -> MemberCountersSnapshot {
-        self.stats.snapshot()
+    pub fn counters(&self) -> MemberCountersSnapshot {
+        self.counters.snapshot()
     }
 
     /// Ends the member's task after its last write. Its leases expire by themselves. A leader first
@@ -279,7 +282,7 @@ pub(crate) struct MemberTask {
     link: Link,
     journal: Journal,
     events: mpsc::Sender<MemberEvent>,
-    stats: Arc<MemberCounters>,
+    counters: Arc<MemberCounters>,
     connected_peers: BTreeSet<MemberName>,
     reported_links: links::PeerLinks,
     /// These addresses are tried first, because those in the ledger may be outdated.
@@ -292,9 +295,9 @@ pub(crate) struct MemberTask {
     queued_writes: VecDeque<QueuedWrite>,
     deferred_messages: VecDeque<DeferredMessage>,
     is_probe_in_flight: bool,
-    next_probe_at: Option<Timer>,
+    next_probe_at: Option<TokioInstant>,
     fatal_error: Option<String>,
-    authority_change: authority::AuthorityMigration,
+    authority_migration: authority::AuthorityMigration,
 }
 
 impl MemberTask {
@@ -306,7 +309,7 @@ impl MemberTask {
         peers: &[PeerAddress],
     ) -> (Self, mpsc::Receiver<MemberEvent>, Arc<MemberCounters>) {
         let (events, receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
-        let stats = Arc::new(MemberCounters::default());
+        let counters = Arc::new(MemberCounters::default());
         let is_site = identity.role == LinkRole::Site;
         let mut task = Self {
             member,
@@ -315,7 +318,7 @@ impl MemberTask {
             link,
             journal,
             events,
-            stats: stats.clone(),
+            counters: counters.clone(),
             connected_peers: BTreeSet::new(),
             reported_links: BTreeMap::new(),
             configured_peers: Vec::new(),
@@ -327,12 +330,12 @@ impl MemberTask {
             queued_writes: VecDeque::new(),
             deferred_messages: VecDeque::new(),
             is_probe_in_flight: false,
-            next_probe_at: is_site.then(Timer::now),
+            next_probe_at: is_site.then(TokioInstant::now),
             fatal_error: None,
-            authority_change: authority::AuthorityMigration::default(),
+            authority_migration: authority::AuthorityMigration::default(),
         };
         task.set_configured_peers(peers.to_vec());
-        (task, receiver, stats)
+        (task, receiver, counters)
     }
 
     pub(crate) fn identity(&self) -> &Identity {
@@ -344,20 +347,19 @@ impl MemberTask {
     }
 
     fn step_core(&mut self, input: Input) {
-        MemberCounters::increment(&self.stats.core_steps);
+        MemberCounters::increment(&self.counters.core_steps);
         self.member.step(clocks::now(), input);
         self.update_boot_marker();
     }
 
-    /// Must run before any message reveals the new age. An unconfirmed store is skipped, because it
-    /// may have been rolled back.
+    /// Must run before any message tells a peer about newly durable records, so that the marker
+    /// never lags behind what peers know. Does nothing unless the member is active, because its
+    /// store might otherwise be a rolled-back copy.
     fn update_boot_marker(&mut self) {
         if *self.member.participation() == Participation::Active {
             self.journal.record_durable_seq(self.member.durable_records());
         }
     }
-
-    // ----- inputs ------------------------------------------------------------------------
 
     fn handle_input(&mut self, input: TaskInput) {
         match input {
@@ -429,7 +431,7 @@ impl MemberTask {
             }
         };
         if accepted.is_none() {
-            MemberCounters::increment(&self.stats.malformed_messages);
+            MemberCounters::increment(&self.counters.malformed_messages);
         }
     }
 
@@ -439,7 +441,7 @@ impl MemberTask {
             Err(e) => {
                 // A faulty peer may send thousands of malformed messages, so log only at powers of
                 // two.
-                let before = self.stats.malformed_messages.fetch_add(1, Ordering::Relaxed);
+                let before = self.counters.malformed_messages.fetch_add(1, Ordering::Relaxed);
                 if (before + 1).is_power_of_two() {
                     tracing::warn!(
                         peer = %from,
@@ -451,7 +453,7 @@ impl MemberTask {
             }
         };
         tierce_trace::hlc_observe_from(decoded.hlc, from.as_str());
-        MemberCounters::increment(&self.stats.messages_in);
+        MemberCounters::increment(&self.counters.messages_in);
         if let Message::Hello(hello) = &decoded.envelope.message {
             let certified_role = match peer.role {
                 LinkRole::Site => Role::Site,
@@ -467,7 +469,7 @@ impl MemberTask {
             }
         }
         if matches!(decoded.envelope.message, Message::Renew(_)) {
-            MemberCounters::increment(&self.stats.renewals_answered);
+            MemberCounters::increment(&self.counters.renewals_received);
         }
         if self.has_memory_for(&decoded.envelope.message) {
             self.step_core(Input::Received { from, envelope: decoded.envelope });
@@ -496,11 +498,11 @@ impl MemberTask {
                 break;
             }
             self.writes_in_flight.pop_front();
-            MemberCounters::increment(&self.stats.journal_writes);
+            MemberCounters::increment(&self.counters.journal_writes);
             let elapsed_us = u64::try_from(submitted_at.elapsed().as_micros()).unwrap_or(u64::MAX);
-            let old = self.stats.write_latency_us.load(Ordering::Relaxed);
+            let old = self.counters.write_latency_us.load(Ordering::Relaxed);
             let smoothed = if old == 0 { elapsed_us } else { (old * 7 + elapsed_us) / 8 };
-            self.stats.write_latency_us.store(smoothed, Ordering::Relaxed);
+            self.counters.write_latency_us.store(smoothed, Ordering::Relaxed);
         }
         self.last_acked_write = PersistId(id);
         self.step_core(Input::Persisted(PersistId(id)));
@@ -524,16 +526,17 @@ impl MemberTask {
         self.submit_queued_writes();
     }
 
-    /// R15: proves every renewal period that the disk takes durable writes.
+    /// Submits a test write once per renewal period, because a site must keep proving that its
+    /// journal accepts durable writes (R15). Does nothing on an arbitrator.
     fn probe_journal_if_due(&mut self) {
         let Some(due) = self.next_probe_at else { return };
-        if Timer::now() < due {
+        if TokioInstant::now() < due {
             return;
         }
         let renewal_interval =
             self.member.ledger().map(|l| l.configuration().0.timing.renew_interval);
         let interval = renewal_interval.unwrap_or(Duration::from_secs(1));
-        self.next_probe_at = Some(Timer::now() + interval);
+        self.next_probe_at = Some(TokioInstant::now() + interval);
         if !self.is_probe_in_flight {
             match self.journal.submit_probe() {
                 Ok(()) => self.is_probe_in_flight = true,
@@ -541,8 +544,6 @@ impl MemberTask {
             }
         }
     }
-
-    // ----- effects -----------------------------------------------------------------------
 
     fn execute_effects(&mut self) {
         while let Some(effect) = self.member.poll_effect() {
@@ -684,13 +685,11 @@ impl MemberTask {
             Lane::Stream => self.link.send_frame(tenant, &name, bytes),
         };
         MemberCounters::increment(if sent.is_ok() {
-            &self.stats.messages_out
+            &self.counters.messages_out
         } else {
-            &self.stats.send_failures
+            &self.counters.send_failures
         });
     }
-
-    // ----- dialling ----------------------------------------------------------------------
 
     /// Also updates the dialled addresses of all peers, including those in the ledger.
     fn set_configured_peers(&mut self, peers: Vec<PeerAddress>) {

@@ -60,8 +60,8 @@ impl TestCluster {
             let s = UdpSocket::bind("127.0.0.1:0").expect("a port");
             s.local_addr().expect("an address")
         };
-        let memory = TempDir::new_in("/dev/shm").expect("a tmpfs");
-        Self { dir, addresses: (0..3).map(|_| free_address()).collect(), boot_marker_dir: memory }
+        let boot_marker_dir = TempDir::new_in("/dev/shm").expect("a tmpfs");
+        Self { dir, addresses: (0..3).map(|_| free_address()).collect(), boot_marker_dir }
     }
 
     fn start_member(&self, i: usize) -> RunningMember {
@@ -89,12 +89,9 @@ impl TestCluster {
         let alpns = |version: u8| vec![format!("tierce/{version}").into_bytes()];
         assert_eq!(link.alpns, alpns(tierce_wire::VERSION), "link and wire name the same version");
         link.alpns = alpns(version);
-        let marks = Some(self.boot_marker_dir.path().join(n));
-        let options = HostOptions {
-            listen_addr: self.addresses[i],
-            link_settings: link,
-            boot_marker_dir: marks,
-        };
+        let boot_marker_dir = Some(self.boot_marker_dir.path().join(n));
+        let options =
+            HostOptions { listen_addr: self.addresses[i], link_settings: link, boot_marker_dir };
         let host = Host::start(options).expect("a socket");
         let home: &Path = &self.dir.path().join(n);
         let site = role == Role::Site;
@@ -284,7 +281,8 @@ async fn restored_store_is_refused_by_boot_marker_and_by_peers() {
     wait_for_member("the others' refusal", &third, is_excluded).await;
 }
 
-/// The founder may use a key as soon as it has the hello, so a restart must not change that key.
+/// The site that creates the cluster may put a member's public key into the ledger as soon as it
+/// has that member's hello. So a restart must not change the key, even before the cluster exists.
 #[tokio::test]
 async fn signing_key_survives_restart_before_founding() {
     let cluster = TestCluster::new();
@@ -303,7 +301,7 @@ async fn signing_key_survives_restart_before_founding() {
     let members = [paris, cluster.start_member(1), cluster.start_member(2)];
     for running in &members {
         wait_for_member("service", running, is_in_service).await;
-        assert_eq!(running.member.stats().malformed_messages, 0);
+        assert_eq!(running.member.counters().malformed_messages, 0);
     }
     let in_ledger = |m: &Member, _| Some(m.registry()?.member_key(m.identity()?.1)?.key);
     assert_eq!(members[1].member.inspect(in_ledger).await.flatten(), key);
@@ -363,8 +361,8 @@ async fn incompatible_protocol_version_is_refused_on_both_sides() {
     assert!(Refusal::NoCommonVersion.remedy().contains("upgrade the older member"));
     wait_for_peer(&compatible[0], "third").await;
     // Founding needs all planned members (docs/decisions/0002), so the cluster stays unformed.
-    let standing = compatible[0].member.inspect(|m, _| m.participation().clone()).await;
-    assert_eq!(standing, Some(Participation::NoCluster));
+    let participation = compatible[0].member.inspect(|m, _| m.participation().clone()).await;
+    assert_eq!(participation, Some(Participation::NoCluster));
 }
 
 async fn wait_for_peer(running: &RunningMember, peer: &str) {

@@ -6,9 +6,10 @@
 //! it was. An unavailable step is always reported. It does not stop the daemon, because an
 //! arbitrator that does not run protects nobody.
 //!
-//! Order: the local listener and the control socket are bound, then `landlock` before any thread
-//! exists (threads inherit it), then the UDP socket, then `user` (all threads), then `seccomp` (all
-//! threads).
+//! The order matters. The daemon first binds the metrics listener and the control socket. It then
+//! applies `landlock`, before any other thread exists, because only later threads inherit the
+//! rules. After binding the UDP socket, it switches `user` and applies `seccomp`, both for all
+//! threads.
 
 mod landlock;
 mod owner;

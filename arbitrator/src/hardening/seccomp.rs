@@ -12,16 +12,16 @@ use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch, apply_fi
 use super::HardeningStep;
 
 const DENIED_SYSCALLS: &[libc::c_long] = &[
-    // programs
+    // An intruder must not start a shell or any other program.
     libc::SYS_execve,
     libc::SYS_execveat,
-    // other processes
+    // These calls expose the memory and file descriptors of other processes.
     libc::SYS_ptrace,
     libc::SYS_process_vm_readv,
     libc::SYS_process_vm_writev,
     libc::SYS_kcmp,
     libc::SYS_pidfd_getfd,
-    // file systems
+    // These calls reconfigure file systems or reach files without the usual path checks.
     libc::SYS_mount,
     libc::SYS_umount2,
     libc::SYS_pivot_root,
@@ -37,7 +37,7 @@ const DENIED_SYSCALLS: &[libc::c_long] = &[
     libc::SYS_swapoff,
     libc::SYS_quotactl,
     libc::SYS_acct,
-    // the kernel
+    // These calls load code into the kernel, control it, or are common in kernel exploits.
     libc::SYS_init_module,
     libc::SYS_finit_module,
     libc::SYS_delete_module,
@@ -49,7 +49,8 @@ const DENIED_SYSCALLS: &[libc::c_long] = &[
     libc::SYS_io_uring_setup,
     libc::SYS_reboot,
     libc::SYS_syslog,
-    // keys and namespaces
+    // These calls reach the kernel's keyrings, or change namespaces, the host name or the execution
+    // domain.
     libc::SYS_add_key,
     libc::SYS_request_key,
     libc::SYS_keyctl,
@@ -58,7 +59,7 @@ const DENIED_SYSCALLS: &[libc::c_long] = &[
     libc::SYS_sethostname,
     libc::SYS_setdomainname,
     libc::SYS_personality,
-    // clocks
+    // Leases and certificate checks depend on the clocks, so an intruder must not adjust them.
     libc::SYS_settimeofday,
     libc::SYS_clock_settime,
     libc::SYS_clock_adjtime,

@@ -1,10 +1,10 @@
-//! The control files record the store's owner, its live segment and its incarnation.
+//! The control files record the store's owner, its live segment and how often it was opened.
 //!
-//! There are two files of one sector each. They are written in place, one after the other, each
-//! with its own sync. Which one goes first alternates. So at rest both are equal. At any moment at
-//! least one is intact, and has either the last acknowledged state or the next. The newest intact
-//! file wins. If neither is intact, the store is damaged. A bad sector in one file later on does no
-//! harm, because the other is just as new.
+//! Two files hold the same one-sector record. They are overwritten and synced one after the other,
+//! in alternating order. So at any moment at least one is intact, and has either the last
+//! acknowledged state or the next. Recovery uses the newest intact file. If neither is intact, the
+//! store is damaged. Between writes the files are equal, so a sector that goes bad in one of them
+//! loses nothing.
 //!
 //! The checksum, the magic number and the version keep their positions in all future formats. So
 //! another version is recognized as such, and not mistaken for damage.
@@ -24,7 +24,7 @@ use crate::sector::{Sector, SectorCodec};
 
 pub(crate) const FILE_NAMES: [&str; 2] = ["control.0", "control.1"];
 const MAGIC: &[u8; 8] = b"TIERCEct";
-const SEAL_DOMAIN: [u8; 8] = *b"control\0";
+const CHECKSUM_DOMAIN: [u8; 8] = *b"control\0";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ControlRecord {
@@ -75,11 +75,11 @@ fn encode(control: &ControlRecord) -> [u8; SECTOR_BYTES] {
         .put_u64(control.acked_seq.0)
         .put_str(&control.owner.tenant)
         .put_str(&control.owner.member);
-    SectorCodec::new(SEAL_DOMAIN, None, 0).encode_sector(0, control.revision, &fields.0)
+    SectorCodec::new(CHECKSUM_DOMAIN, None, 0).encode_sector(0, control.revision, &fields.0)
 }
 
 fn decode(sector: &[u8; SECTOR_BYTES]) -> DecodedControl {
-    match SectorCodec::new(SEAL_DOMAIN, None, 0).decode(0, sector) {
+    match SectorCodec::new(CHECKSUM_DOMAIN, None, 0).decode(0, sector) {
         Sector::Zero => DecodedControl::Invalid("it is empty"),
         Sector::Corrupt => DecodedControl::Invalid("its checksum is wrong"),
         Sector::Sealed { tag, data } => {
@@ -150,8 +150,9 @@ fn read_control_file(dir: &Path, name: &str) -> Result<DecodedControl, StoreErro
     }
 }
 
-/// Refuses a store of another format before any other file is interpreted or written. One such
-/// control file is enough, because another release may have begun to convert the store.
+/// Refuses a store of another format version before any other file is interpreted or written. It is
+/// enough that one of the two control files has another version, because another release may have
+/// begun to convert the store.
 ///
 /// # Errors
 ///
@@ -216,7 +217,7 @@ pub(crate) fn write_next_revision(
 }
 
 fn write_in_place(path: &PathBuf, sector: &[u8; SECTOR_BYTES]) -> Result<(), StoreError> {
-    // `create`: a lost copy is recreated, while the other one stays intact.
+    // `create(true)` restores a control file that has gone missing.
     let file = OpenOptions::new()
         .write(true)
         .create(true)
@@ -257,7 +258,7 @@ mod tests {
     fn decode_reports_other_format_version() {
         let mut fields = FieldWriter::default().put_bytes(MAGIC).put_u32(FORMAT_VERSION + 1).0;
         fields.extend_from_slice(b"whatever a later format says");
-        let sector = SectorCodec::new(SEAL_DOMAIN, None, 0).encode_sector(0, 5, &fields);
+        let sector = SectorCodec::new(CHECKSUM_DOMAIN, None, 0).encode_sector(0, 5, &fields);
         assert!(
             matches!(decode(&sector), DecodedControl::OtherVersion(v) if v == FORMAT_VERSION + 1)
         );
@@ -285,16 +286,16 @@ mod tests {
         }
     }
 
-    /// A valid checksum does not imply valid fields.
+    /// The fuzzed fields get a valid checksum, so that they reach the field decoder.
     #[test]
     fn fuzzed_fields_round_trip_or_are_rejected() {
         let revision = 7;
         let samples = vec![encode(&sample_record(revision))[..SECTOR_DATA_BYTES].to_vec()];
-        let seal = SectorCodec::new(SEAL_DOMAIN, None, 0);
+        let codec = SectorCodec::new(CHECKSUM_DOMAIN, None, 0);
         bolero::check!().for_each(|bytes: &[u8]| {
             for input in fuzz::raw_and_mutated(&samples, bytes) {
                 let fields = &input[..input.len().min(SECTOR_DATA_BYTES)];
-                let sector = seal.encode_sector(0, revision, fields);
+                let sector = codec.encode_sector(0, revision, fields);
                 if let DecodedControl::Valid(control) = decode(&sector) {
                     assert_eq!(encode(&control), sector);
                 }

@@ -26,12 +26,12 @@ pub(crate) fn io_error(operation: &'static str, file: &Path, source: io::Error) 
 }
 
 /// Checks that there is enough free space in a store's directory, or where it will be created. Call
-/// it before opening a store. On a full disk, the next decision would stop the voter again, and a
-/// voter that comes and goes is worse than one that is away.
+/// this before opening a store. On a full disk, the next write would stop the voter again, and a
+/// voter that keeps restarting is worse than one that stays down.
 ///
-/// It does not write, because a test write could take the last space from another program. It
-/// cannot see a user's quota, and some file systems report nothing. It then assumes that there is
-/// space, and the next write will show.
+/// The check makes no test write, which could take the last space from another program. It
+/// therefore cannot see a user's disk quota. If the file system reports no sizes, the check passes,
+/// and a lack of space shows at the next write.
 ///
 /// # Errors
 ///
@@ -42,7 +42,7 @@ pub fn check_free_space(dir: &Path) -> Result<(), StoreError> {
     if stats.blocks() == 0 {
         return Ok(());
     }
-    // Some file systems keep a part for root.
+    // Some file systems reserve blocks that only root may use.
     let blocks = if geteuid().is_root() { stats.blocks_free() } else { stats.blocks_available() };
     let free = blocks.saturating_mul(stats.fragment_size());
     if free < MIN_FREE_BYTES {

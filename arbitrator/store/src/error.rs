@@ -7,7 +7,8 @@ use std::sync::Arc;
 use crate::ids::Owner;
 use crate::limits::{FORMAT_VERSION, MIN_FREE_BYTES};
 
-/// `Clone`, because one failed group commit completes several batches with the same error.
+/// The type is `Clone`, because one failed write can fail several batches that were committed
+/// together.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StoreError {
     #[error("{dir} holds no store", dir = .dir.display())]
@@ -32,7 +33,8 @@ pub enum StoreError {
     /// A write failed with `ENOSPC`, `EDQUOT` or `EFBIG`.
     #[error("no space left while {operation} {file}", file = .file.display())]
     Full { operation: &'static str, file: PathBuf },
-    /// Reported before opening, because the next decision would stop the voter again.
+    /// `check_free_space` found too little space to open the store. A voter that started now could
+    /// fail at its next write.
     #[error("no space left in {dir}: {} KiB are free, and {} KiB are needed to start",
             .free_bytes >> 10, MIN_FREE_BYTES >> 10, dir = .dir.display())]
     InsufficientSpace { dir: PathBuf, free_bytes: u64 },
@@ -96,8 +98,8 @@ impl StoreError {
         }
     }
 
-    /// True if the process must stop (R6). Otherwise it could answer from state that is not on
-    /// disk.
+    /// Returns `true` if the voter must stop (R6), because it could otherwise answer from state
+    /// that is not on disk.
     pub fn is_fatal(&self) -> bool {
         !matches!(self, StoreError::TooLarge { .. } | StoreError::InvalidName { .. })
     }

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-/// The identity of one store, random, fixed at creation. A voter whose store is lost or refused
-/// comes back under a new one (R5a).
+/// A random id that a store gets at creation. A voter whose store is lost or damaged must rejoin
+/// with a new store, and thus a new id (R5a).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct StoreUuid(pub [u8; 16]);
 

@@ -6,10 +6,10 @@
 //! batches in groups.
 //!
 //! # Why our own journal
-//! If a voter forgets a vote or a promise in a power cut, two sites can get the same ticket. So an
-//! answer leaves only after `fdatasync`, and a store that may have lost something must say so. We
-//! tested general-purpose databases: they lost acknowledged writes, or did not open again. An
-//! append-only log with `fdatasync` did neither, and a ledger is a log anyway.
+//! If a voter forgets a vote or a promise in a power cut, two sites can get the same ticket. So a
+//! write is acknowledged only after `fdatasync`, and a store that may have lost something must say
+//! so. We tested general-purpose databases: they lost acknowledged writes, or did not open again.
+//! An append-only log with `fdatasync` did neither, and a ledger is a log anyway.
 //!
 //! # Files of a store
 //! - `segment-000000000007`: a header block, then batches of records. One segment is live; older

@@ -16,14 +16,16 @@ pub const BLOCK_BYTES: u64 = 4096;
 /// Segments are sized in multiples of this, so that any other size is a truncation.
 pub const SEGMENT_ALIGN_BYTES: u64 = 64 * 1024;
 
-/// The largest step by which a segment grows: bounds both the pause and the waste.
+/// The most space that a growing segment preallocates beyond the current batch, before alignment.
+/// This bounds both the time spent writing zeros and the unused space.
 pub const SEGMENT_GROWTH_MAX_BYTES: u64 = 1024 * 1024;
 
-/// The free space that a store needs to open: its largest growth, and as much again for other
-/// files. A snapshot that needs more stops the member again, which is safe.
+/// The free space needed to open a store: one segment growth step, and as much again for other
+/// files. If a checkpoint needs more, its write fails and stops the member, which is safe.
 pub const MIN_FREE_BYTES: u64 = 2 * SEGMENT_GROWTH_MAX_BYTES;
 
-/// A segment larger than this needs a checkpoint first: bounds recovery to about a second.
+/// An append beyond this size is refused until a checkpoint starts a new segment. This keeps
+/// recovery, which reads the live segment, to about a second.
 pub const SEGMENT_MAX_BYTES: u64 = 256 * 1024 * 1024;
 
 /// About eight times the size of a snapshot of 10,000 tickets (2 MiB).
@@ -38,10 +40,11 @@ pub const RETAIN_MAX_BYTES: u64 = 64 * 1024 * 1024;
 /// Default bound on the number of segments, the live one included.
 pub const RETAIN_MAX_SEGMENTS: usize = 16;
 
-/// Tenant and member names: both must fit into the one sector of a control file.
+/// Limits the tenant name and the member name, because both must fit into the one sector of a
+/// control file.
 pub const NAME_MAX_BYTES: usize = 200;
 
-/// Commands that the writer takes from its queue at once.
+/// The most commands that the writer thread takes from its queue for one group commit.
 pub const GROUP_MAX_COMMANDS: usize = 1024;
 
 /// Caps a group commit. Beyond this size, the added latency outweighs the saved syncs.

@@ -1,10 +1,10 @@
 //! The pulse file: the store's lock, a test of the disk, and the newest known acknowledgement.
 //!
-//! A holder renews only while its disk takes durable writes (R15). So we need a write that tests
-//! the disk and changes nothing. Two preallocated blocks are written alternately and synced. The
-//! file never grows, and one of the two blocks is always intact.
+//! A holder renews its lease only while its disk accepts durable writes (R15). The *pulse* is a
+//! write that tests the disk without adding to the journal. Two preallocated blocks, the *slots*,
+//! are written alternately and synced. The file never grows, and one slot is always intact.
 //!
-//! The block contains the number of the newest acknowledged record, and recovery must reach that
+//! Each pulse contains the number of the newest acknowledged record, and recovery must reach that
 //! record. This detects a live segment that has lost its end, which would otherwise look clean.
 
 use std::fs::{File, OpenOptions, TryLockError};
@@ -22,7 +22,7 @@ use crate::secret::open_lock_file;
 use crate::sector::{Sector, SectorCodec};
 
 pub(crate) const FILE_NAME: &str = "pulse";
-const SEAL_DOMAIN: [u8; 8] = *b"pulse\0\0\0";
+const CHECKSUM_DOMAIN: [u8; 8] = *b"pulse\0\0\0";
 
 /// The state that had been acknowledged when the pulse was written. Recovery must reach it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,8 +105,11 @@ impl PulseFile {
             .put_u64(watermark.seq.0)
             .put_u32(std::process::id());
         let slot = self.revision % 2;
-        let sector =
-            SectorCodec::new(SEAL_DOMAIN, None, slot).encode_sector(0, self.revision, &fields.0);
+        let sector = SectorCodec::new(CHECKSUM_DOMAIN, None, slot).encode_sector(
+            0,
+            self.revision,
+            &fields.0,
+        );
         self.file
             .write_all_at(&sector, slot * BLOCK_BYTES)
             .map_err(|e| io_error("writing", &self.path, e))?;
@@ -143,7 +146,7 @@ fn read_slots(file: &File) -> io::Result<[Option<PulseRecord>; 2]> {
 
 fn decode(slot: u64, sector: &[u8; SECTOR_BYTES]) -> Option<PulseRecord> {
     let Sector::Sealed { tag: revision, data } =
-        SectorCodec::new(SEAL_DOMAIN, None, slot).decode(0, sector)
+        SectorCodec::new(CHECKSUM_DOMAIN, None, slot).decode(0, sector)
     else {
         return None;
     };

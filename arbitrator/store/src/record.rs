@@ -1,8 +1,8 @@
 //! The encoding of records and batches.
 //!
-//! The header has 24 bytes, little-endian: magic (4), CRC32C (4) over the rest of the header and
-//! the payload, length (4), sequence number (8), kind (1), flags (1), zero (2). The last record of
-//! a batch carries the commit mark. A batch without it counts as never written.
+//! A record's header has 24 bytes, little-endian: magic (4), CRC32C (4) over the rest of the header
+//! and the payload, length (4), sequence number (8), kind (1), flags (1), zero (2). The last record
+//! of a batch has `FLAG_COMMIT` set. A batch without that flag counts as never written.
 
 use crate::error::StoreError;
 use crate::ids::Seq;
@@ -50,7 +50,8 @@ pub(crate) struct StoredRecord {
     pub(crate) record: OwnedRecord,
 }
 
-/// Returns the encoded size before sealing. Fails if a record or the batch exceeds its limit.
+/// Returns the bytes of all record headers and payloads, without the per-sector overhead. Fails if
+/// a record or the batch exceeds its limit.
 pub(crate) fn checked_batch_size(records: &[RecordRef<'_>]) -> Result<usize, StoreError> {
     let mut total = 0_usize;
     for record in records {
@@ -123,7 +124,7 @@ impl BatchDecoder {
     /// Returns `true` once the record with the commit flag has been decoded.
     pub(crate) fn push(&mut self, data: &[u8]) -> Result<bool, &'static str> {
         self.total_bytes += data.len();
-        // One sector of slack: the last one is padded.
+        // Allow one sector more than the limit, because a batch's last sector is padded with zeros.
         if self.total_bytes > BATCH_MAX_BYTES + data.len() {
             return Err("batch exceeds the size limit");
         }

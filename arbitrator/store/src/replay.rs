@@ -1,7 +1,7 @@
-//! Reads all retained records, oldest first, to rebuild the index or for an audit.
+//! Reads all retained records, oldest first, including those before the last checkpoint.
 //!
-//! Opening a store does not read older segments, because recovery begins at the checkpoint. So
-//! damage in them is found only here. The replay reports it and ends.
+//! Opening a store does not read the records of older segments, because recovery begins at the last
+//! checkpoint. So only a replay finds damage in those records. It reports the damage and ends.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -15,7 +15,8 @@ use crate::segment::{ScanStep, SegmentReader, segment_path};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RetainedRecord {
     pub seq: Seq,
-    /// A checkpoint record restates the result of earlier records.
+    /// Set for a record that belongs to a checkpoint, and so only restates the result of earlier
+    /// records.
     pub is_checkpoint: bool,
     pub record: OwnedRecord,
 }

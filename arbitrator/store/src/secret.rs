@@ -5,7 +5,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
-/// Far more than any key or invitation needs. Longer files are truncated.
+/// Far more than any key or invitation needs. `read` ignores the rest of a longer file.
 const MAX_SECRET_BYTES: u64 = 1 << 20;
 
 /// Accepts a file if its mode, or that of an ancestor directory, keeps out the group and other
@@ -33,7 +33,8 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Opens or creates a lock file. Anybody who can open it can hold the lock, so only its owner may.
+/// Opens or creates a lock file with mode 0600, because any user who could open the file could also
+/// take the lock.
 ///
 /// # Errors
 ///

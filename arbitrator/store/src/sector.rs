@@ -36,8 +36,8 @@ pub(crate) enum Sector<'a> {
     Corrupt,
 }
 
-/// Seals and verifies sectors with a CRC seeded by their location, so that a misplaced sector is
-/// detected.
+/// Writes and verifies the checksums of sectors. The CRC also covers a sector's location, so that a
+/// misplaced sector is detected.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SectorCodec(u32);
 
@@ -53,7 +53,8 @@ impl SectorCodec {
         crc32c::crc32c_append(crc32c::crc32c_append(self.0, &position.to_le_bytes()), covered)
     }
 
-    /// Seals `data` (at most 500 bytes) into `sector`, which must be zero.
+    /// Writes `data` (at most 500 bytes), `tag` and the checksum into `sector`, which must be all
+    /// zeros.
     pub(crate) fn encode_into(self, position: u64, tag: u64, data: &[u8], sector: &mut [u8]) {
         assert!(tag != 0, "a sealed sector must not be all zero");
         assert!(data.len() <= SECTOR_DATA_BYTES && sector.len() == SECTOR_BYTES);
@@ -82,7 +83,7 @@ impl SectorCodec {
         sector
     }
 
-    /// Seals a batch into as many blocks as it needs; the rest of the last block stays zero.
+    /// Splits a batch into checksummed sectors, and pads the result with zeros to whole blocks.
     pub(crate) fn encode_blocks(self, first_position: u64, tag: u64, bytes: &[u8]) -> Vec<u8> {
         let sectors = bytes.len().div_ceil(SECTOR_DATA_BYTES);
         let size = (sectors * SECTOR_BYTES).next_multiple_of(BLOCK_BYTES as usize);

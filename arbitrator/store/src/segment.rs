@@ -6,8 +6,9 @@
 //! - Only zeros. This is a clean end.
 //! - Zeros and intact sectors with the tag of the *next* batch. A power cut has interrupted that
 //!   batch. It was never acknowledged, so it is truncated, but only in the live segment.
-//! - Anything else: a bad sector, an impossible file size, or the tag of a later batch, which means
-//!   that this one was acknowledged. That is damage, and the whole store is refused.
+//! - Anything else is damage, and the whole store is refused. Examples are a bad sector, an
+//!   impossible file size, or the tag of a later batch, which proves that the incomplete batch had
+//!   been acknowledged.
 
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::{BufReader, Read};
@@ -25,8 +26,8 @@ use crate::record::{BatchDecoder, StoredRecord};
 use crate::sector::{SECTORS_PER_BLOCK, Sector, SectorCodec};
 
 const MAGIC: &[u8; 8] = b"TIERCEsg";
-const HEADER_DOMAIN: [u8; 8] = *b"segment\0";
-const BATCH_DOMAIN: [u8; 8] = *b"batch\0\0\0";
+const HEADER_CHECKSUM_DOMAIN: [u8; 8] = *b"segment\0";
+const BATCH_CHECKSUM_DOMAIN: [u8; 8] = *b"batch\0\0\0";
 const FILE_NAME_PREFIX: &str = "segment-";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,10 +56,11 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<SegmentNo>, StoreError> {
 }
 
 pub(crate) fn batch_codec(store_id: &StoreUuid, number: SegmentNo) -> SectorCodec {
-    SectorCodec::new(BATCH_DOMAIN, Some(store_id), number.0)
+    SectorCodec::new(BATCH_CHECKSUM_DOMAIN, Some(store_id), number.0)
 }
 
-/// `offset` is in bytes. It enters the checksums, so the result is valid only at that position.
+/// Encodes a batch as checksummed sectors. The checksums cover the byte `offset` in the segment, so
+/// the result is valid only if it is written there.
 pub(crate) fn seal_batch(codec: SectorCodec, offset: u64, first_seq: Seq, bytes: &[u8]) -> Vec<u8> {
     assert!(offset.is_multiple_of(BLOCK_BYTES) && offset > 0, "a batch starts in its own block");
     codec.encode_blocks(offset / SECTOR_BYTES as u64, first_seq.0, bytes)
@@ -85,8 +87,11 @@ pub(crate) fn create(
         .put_bytes(&header.store_id.0)
         .put_u64(header.number.0)
         .put_u64(header.first_seq.0);
-    let header_sector =
-        SectorCodec::new(HEADER_DOMAIN, None, 0).encode_sector(0, header.number.0, &fields.0);
+    let header_sector = SectorCodec::new(HEADER_CHECKSUM_DOMAIN, None, 0).encode_sector(
+        0,
+        header.number.0,
+        &fields.0,
+    );
     let codec = batch_codec(&header.store_id, header.number);
     let batch = seal_batch(codec, BLOCK_BYTES, header.first_seq, checkpoint);
     let end = BLOCK_BYTES + batch.len() as u64;
@@ -149,7 +154,8 @@ pub(crate) fn open(
         Ok(_) => return Err(damage_error(&path, 0, "its header is truncated")),
         Err(e) => return Err(io_error("reading", &path, e)),
     }
-    let Sector::Sealed { data, .. } = SectorCodec::new(HEADER_DOMAIN, None, 0).decode(0, &sector)
+    let Sector::Sealed { data, .. } =
+        SectorCodec::new(HEADER_CHECKSUM_DOMAIN, None, 0).decode(0, &sector)
     else {
         return Err(damage_error(&path, 0, "its header is corrupt"));
     };
@@ -183,7 +189,7 @@ fn decode_header(data: &[u8]) -> Option<(u32, SegmentHeader)> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Tail {
+pub(crate) struct SegmentTail {
     pub(crate) append_offset: u64,
     /// The extent of a partially written batch after `append_offset`. Zero for a clean end.
     pub(crate) torn_bytes: u64,
@@ -192,7 +198,7 @@ pub(crate) struct Tail {
 #[derive(Debug)]
 pub(crate) enum ScanStep {
     Batch(Vec<StoredRecord>),
-    End(Tail),
+    End(SegmentTail),
 }
 
 pub(crate) struct SegmentReader {
@@ -270,9 +276,9 @@ impl SegmentReader {
         Ok(ScanStep::Batch(records))
     }
 
-    /// Everything from here on must be zero or belong to the one batch that was in flight.
-    /// `zeros` is the number of zero sectors that were just read.
-    fn scan_tail(&mut self, zeros: u64) -> Result<Tail, StoreError> {
+    /// Checks that every remaining sector is zero or belongs to the one batch that a crash may have
+    /// interrupted. `zeros` is the number of zero sectors that the caller has just read.
+    fn scan_tail(&mut self, zeros: u64) -> Result<SegmentTail, StoreError> {
         let mut written = self.next_sector - zeros;
         let mut data = [0; SECTOR_BYTES];
         let mut has_holes = zeros > 0;
@@ -295,7 +301,7 @@ impl SegmentReader {
                 "a batch is cut off by the end of the file",
             ));
         }
-        Ok(Tail { append_offset: self.batch_offset, torn_bytes })
+        Ok(SegmentTail { append_offset: self.batch_offset, torn_bytes })
     }
 
     fn expect_zeros_to_block_end(&mut self) -> Result<(), StoreError> {

@@ -1,14 +1,15 @@
 //! The store: one directory with the durable state of one voter.
 //!
 //! Each operation changes the disk in an order that makes a crash safe at any step:
-//! - *create*: write `creating`, the pulse, segment 1 and the control files, then remove
-//!   `creating`. While that file exists, the store does not, and may be created again.
-//! - *append*: reserve space (durable zeros), write the batch, `fdatasync`, then answer.
+//! - *create*: write the marker file `creating`, the pulse file, segment 1 and the control files,
+//!   then remove the marker. While the marker exists, the store counts as missing and may be
+//!   created again.
+//! - *append*: reserve space (durable zeros), write the batch, `fdatasync`, then return.
 //! - *checkpoint*: write the whole new segment. Name it in the control files, which commits it.
-//!   Then delete older segments, oldest first. A segment after the named one was never
-//!   acknowledged, and the next opening removes it.
-//! - *open*: sync dirty data and read it back from the disk, and zero a torn end. Only then count
-//!   the incarnation, in the control files and in the pulse.
+//!   Then delete the segments beyond the retention limits, oldest first. A segment after the named
+//!   one was never acknowledged, and the next opening removes it.
+//! - *open*: sync dirty data and read it back from the disk, and zero a torn end. Only then
+//!   increment the incarnation, in the control files and in the pulse file.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -273,7 +274,8 @@ fn remove_if_exists(path: &Path) -> Result<(), StoreError> {
     }
 }
 
-/// The pulse is written after the control files, so it never runs ahead of them.
+/// Fails if the pulse file is newer than the control files. The control files are updated first, so
+/// in that case they have lost a write.
 fn check_control_not_stale(
     dir: &Path,
     control: &ControlRecord,
@@ -414,9 +416,9 @@ impl Store {
         self.run_or_poison(|store| store.append_batch(records))
     }
 
-    /// Starts a new segment with records that contain everything that recovery needs. They are on
-    /// disk when it returns. Earlier segments are kept for audits, within the retention limit.
-    /// Returns the number of the last record.
+    /// Starts a new segment with `records`, which must contain everything that recovery needs.
+    /// Returns the last sequence number once they are durable. Earlier segments are kept for
+    /// audits, within the retention limits.
     ///
     /// # Errors
     ///
@@ -508,8 +510,8 @@ impl Store {
         Ok(self.last_seq())
     }
 
-    /// New space is zeroed and synced before use, because recovery takes only zero sectors for
-    /// unwritten.
+    /// New space is zeroed and synced before use, because recovery recognizes unwritten sectors by
+    /// their being all zeros.
     fn preallocate(&mut self, end: u64) -> Result<(), StoreError> {
         let live = &mut self.live;
         if end <= live.file_size {
@@ -548,7 +550,8 @@ impl Store {
         self.control = control;
         self.live = LiveSegment::from(created);
         self.next_seq = next;
-        // With the new watermark, control files that name an earlier segment are detected as stale.
+        // Record the new live segment in the pulse file too, so that recovery detects control files
+        // that still name an earlier one.
         self.write_watermark()?;
 
         for RetainedSegment { number, .. } in self.segments.drain(..excess) {

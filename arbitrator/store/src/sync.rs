@@ -1,5 +1,5 @@
-//! The synchronization primitives of the writer and its callers. Programs and the tests under
-//! `tests/` use std's. This crate's unit tests use shuttle's, which try many thread interleavings
+//! The synchronization primitives of the writer and its callers. They normally come from `std`. In
+//! this crate's unit tests they come from `shuttle`, which explores many thread interleavings
 //! (`writer/interleaving_tests.rs`).
 
 #[cfg(not(test))]

@@ -6,9 +6,9 @@
 //! the next one.
 //!
 //! - The batches of one store complete in the order of submission.
-//! - Consecutive batches for one store share one write and one sync. None of them is acknowledged
-//!   earlier, so they may succeed or fail together.
-//! - If the queue is full, the caller gets an error with its records.
+//! - Consecutive batches for one store can share one write and one sync. They then succeed or fail
+//!   together.
+//! - If the queue is full, the submission fails, and the error hands the records back.
 //! - Once a store has failed, all its batches fail (R6). Other stores are not affected.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -144,7 +144,8 @@ impl Writer {
         self.enqueue(WriteCommand { store, batch_id, kind: WriteKind::Pulse, records: Vec::new() })
     }
 
-    /// Closes a store after everything that was submitted to it; its lock is free on completion.
+    /// Queues the closing of a store behind its earlier submissions. By the time the completion is
+    /// reported, the store's lock has been released.
     ///
     /// # Errors
     ///
@@ -183,7 +184,8 @@ impl Drop for Writer {
 }
 
 fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic elsewhere cannot leave the map half changed, because we only insert and remove.
+    // The mutex guards only `new_stores`. A panic cannot leave that map half changed, because each
+    // access is a single insert or remove.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -226,7 +228,8 @@ impl Worker {
             (Some(store), WriteKind::Pulse) => store.write_pulse().map(|()| store.last_seq()),
         };
 
-        // Each later record in this write took one sequence number.
+        // `result` has the sequence number of the whole write's last record. To get the number of a
+        // command's own last record, subtract the records that follow it.
         let mut later_records = records.len() as u64;
         drop(records);
         for command in commands {

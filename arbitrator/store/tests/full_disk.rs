@@ -52,7 +52,8 @@ fn full_disk_poisons_store_and_keeps_acked_records() {
     assert!(matches!(store.replay_retained(), Err(StoreError::Poisoned { .. })));
     drop(store);
 
-    // Opening and pulses write in place, so only appends fail on the full disk.
+    // Opening and `write_pulse` only overwrite existing blocks, so they work on the full disk.
+    // Appends still fail.
     let (mut store, recovered) = Store::open(&dir, &test_owner()).unwrap();
     assert_eq!(check_recovered(&recovered.records), last);
     store.write_pulse().unwrap();
@@ -76,7 +77,7 @@ fn full_disk_poisons_store_and_keeps_acked_records() {
     for dir in [&dir, &disk.mount_point().join("not/yet")] {
         let error = check_free_space(dir).unwrap_err();
         assert!(
-            matches!(error, StoreError::InsufficientSpace { free_bytes: free, .. } if free < 2 << 20),
+            matches!(error, StoreError::InsufficientSpace { free_bytes: n, .. } if n < 2 << 20),
             "{error}"
         );
         assert!(error.to_string().contains(" KiB are free, and 2048 KiB are needed"), "{error}");

@@ -9,7 +9,7 @@ fn percentile_micros(sorted: &[Duration], percent: usize) -> u128 {
     sorted[(sorted.len() - 1) * percent / 100].as_micros()
 }
 
-fn measure_sorted(count: usize, mut work: impl FnMut()) -> Vec<Duration> {
+fn measure_sorted_durations(count: usize, mut work: impl FnMut()) -> Vec<Duration> {
     let mut times: Vec<_> = (0..count)
         .map(|_| {
             let started_at = Instant::now();
@@ -28,11 +28,12 @@ fn append_latency_is_well_below_renewal_period() {
     let mut store = Store::create(&path, &test_owner()).unwrap();
     let payload = [7; 200];
     let record = RecordRef { kind: 1, payload: &payload };
-    let appends = measure_sorted(2_000, || assert!(store.append(&[record]).is_ok()));
-    let pulses = measure_sorted(500, || store.write_pulse().unwrap());
-    let checkpoints = measure_sorted(30, || assert!(store.checkpoint(&[record]).is_ok()));
+    let appends = measure_sorted_durations(2_000, || assert!(store.append(&[record]).is_ok()));
+    let pulses = measure_sorted_durations(500, || store.write_pulse().unwrap());
+    let checkpoints = measure_sorted_durations(30, || assert!(store.checkpoint(&[record]).is_ok()));
     drop(store);
-    let openings = measure_sorted(30, || drop(Store::open(&path, &test_owner()).unwrap()));
+    let openings =
+        measure_sorted_durations(30, || drop(Store::open(&path, &test_owner()).unwrap()));
     for (operation, times) in [
         ("append of 200 bytes + fdatasync", &appends),
         ("pulse", &pulses),
@@ -42,7 +43,8 @@ fn append_latency_is_well_below_renewal_period() {
         let (p50, p99) = (percentile_micros(times, 50), percentile_micros(times, 99));
         println!("{operation}: p50 {p50} us, p99 {p99} us, {} times", times.len());
     }
-    // The shortest period of any profile is 100 ms; a loaded test machine gets half of that.
+    // The shortest renewal period of any timing profile is 100 ms. Even on a loaded test machine,
+    // the median write must take less than half of that.
     assert!(percentile_micros(&appends, 50) < 50_000);
     assert!(percentile_micros(&pulses, 50) < 50_000);
 }

@@ -1,7 +1,7 @@
 //! Tests the store against disk faults, power cuts and killed processes, and measures its cost.
 //!
-//! Run them with `cargo nextest`, which gives each test its own process. Under `cargo test`, a
-//! child that is just starting briefly holds the locks of the other tests' stores.
+//! Run the tests with `cargo nextest`, which gives each its own process. Under `cargo test`, a
+//! forked child inherits the store locks of other tests until it calls `exec`, which can fail them.
 #![allow(clippy::unwrap_used, unreachable_pub)] // all of it is test code
 
 mod common;

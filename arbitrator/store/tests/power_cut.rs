@@ -1,5 +1,5 @@
-//! Cuts the power at any moment. That finds a missing sync. Killing the process would not, because
-//! the kernel keeps running and writes everything in the end.
+//! Simulates power cuts at random moments, to detect a missing sync. Killing the process could not
+//! detect one, because the kernel would still write the unsynced data to disk.
 
 use std::io::Write;
 use std::path::Path;

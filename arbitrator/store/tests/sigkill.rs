@@ -1,4 +1,5 @@
-//! A voter's process is killed at any moment, hundreds of times, on the same store.
+//! Kills a writing process at random moments, hundreds of times, and checks that its store loses no
+//! acknowledged record.
 
 use std::time::{Duration, Instant};
 

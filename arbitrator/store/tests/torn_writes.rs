@@ -1,7 +1,7 @@
 //! Exhaustive tests of torn writes and corrupted bytes.
 //!
-//! All these tests check one rule. After a power cut, recovery gives exactly the acknowledged
-//! batches. A store with any other damage is refused.
+//! After a power cut, recovery must return every acknowledged batch, and no partial one. A store
+//! with other damage must be refused, unless the damaged file or slot has an intact copy.
 
 use std::path::Path;
 
@@ -261,7 +261,8 @@ fn lost_tail_is_refused_once_watermark_covers_it() {
         snapshot.file_mut(FIRST_SEGMENT)[5 * BLOCK_BYTES..].fill(0);
         snapshot
     };
-    // No watermark covers the last batch yet, so its loss looks like an unacknowledged write.
+    // Neither the pulse file nor the control files record the last batch yet, so its loss looks
+    // like an unacknowledged write.
     assert_eq!(
         restore_and_open(dir.path(), &drop_last_batch(&fixture.after)).unwrap(),
         fixture.records_of_first_batches(3)
@@ -318,7 +319,7 @@ fn flipped_byte_in_one_control_file_or_pulse_slot_is_tolerated() {
         // A new store has written only the second pulse slot, so damage there is fatal.
         match restore_and_open(dir.path(), &snapshot) {
             Ok(records) => {
-                assert_eq!(records, fixture.records_of_first_batches(4), "pulse byte {index}")
+                assert_eq!(records, fixture.records_of_first_batches(4), "pulse byte {index}");
             }
             Err(StoreError::Damaged { .. }) => assert!(index >= BLOCK_BYTES, "pulse byte {index}"),
             Err(other) => panic!("{other}"),

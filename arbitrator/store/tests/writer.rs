@@ -10,7 +10,7 @@ use crate::common::{
 };
 use tierce_store::{Completion, Owner, Seq, Store, SubmitError, WriteKind, Writer};
 
-/// After completing batch `u64::MAX_DURATION`, the writer blocks until the returned sender is
+/// After completing a batch with the id `u64::MAX`, the writer blocks until the returned sender is
 /// signalled.
 fn spawn_pausable_writer(capacity: usize) -> (Writer, Receiver<Completion>, Sender<()>) {
     let (done, completions) = channel();

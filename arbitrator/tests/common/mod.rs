@@ -178,7 +178,7 @@ pub fn current_user_name() -> String {
     nix::unistd::User::from_uid(nix::unistd::geteuid()).unwrap().unwrap().name
 }
 
-/// `tierce-arbitrator tenant VERB... --data DIR`.
+/// Runs `tierce-arbitrator tenant ARGS... --data DIR`, without checking the exit status.
 pub fn run_tenant_command(data: &Path, args: &[&str]) -> Output {
     Command::new(ARBITRATOR_BIN).arg("tenant").args(args).arg("--data").arg(data).output().unwrap()
 }
@@ -235,12 +235,12 @@ impl TestTenant {
         fixture
     }
 
-    pub fn path(&self, member: &str) -> PathBuf {
+    pub fn member_path(&self, member: &str) -> PathBuf {
         self.dir.path().join(member)
     }
 
     pub fn issue_member_dir(&self, role: LinkRole, name: &str) -> PathBuf {
-        let path = self.path(name);
+        let path = self.member_path(name);
         self.ca.issue_to_dir(role, &Name::new(name).unwrap(), &path).unwrap();
         path
     }
@@ -309,7 +309,7 @@ impl SitePair {
         let plan = FoundingPlan { members: members.clone(), timing: lan_timing() };
         let mut sites = Vec::new();
         for (name, host) in names.iter().zip(hosts) {
-            let pki_dir = fixture.path(name);
+            let pki_dir = fixture.member_path(name);
             if !pki_dir.exists() {
                 fixture.issue_member_dir(LinkRole::Site, name);
             }
@@ -319,7 +319,7 @@ impl SitePair {
                     tenant: fixture.name.clone(),
                     name: name.parse().unwrap(),
                     role: Role::Site,
-                    store_dir: fixture.path(&format!("{name}-store")),
+                    store_dir: fixture.member_path(&format!("{name}-store")),
                     pki_dir,
                     settings_digest: [7; 16],
                     founding_plan: Some(plan.clone()),

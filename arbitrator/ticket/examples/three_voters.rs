@@ -1,8 +1,10 @@
-//! How to drive a core: three voters and one failover, on virtual time.
+//! Shows how to drive the `Member` state machine, with three voters and one failover on virtual
+//! time.
 //!
-//! A core does no I/O and reads no clock. Its driver gives it each `Input` with `step`, carries out
-//! each `Effect` from `poll_effect`, and wakes it at `poll_deadline`. The daemons do that with
-//! sockets, disks and clocks (arbitrator/member). This driver needs only a list and a counter.
+//! A `Member` does no I/O and reads no clock. Its driver gives it each `Input` with `step`, carries
+//! out each `Effect` from `poll_effect`, and wakes it at `poll_deadline`. The daemons do that with
+//! sockets, disks and clocks (arbitrator/member). This driver needs only a list of inputs and a
+//! millisecond counter.
 //!
 //! Run it with `cargo run -p tierce-ticket --example three_voters`.
 
@@ -56,7 +58,7 @@ fn main() {
     println!("\nThe service stopped in paris {} ms before it started in rome.", started - stopped);
 }
 
-/// Everything around the cores: clock, network, disks and services.
+/// Simulates the members' environment: clock, network, disks and services.
 #[derive(Default)]
 struct Driver {
     now_ms: u64,
@@ -105,7 +107,8 @@ impl Driver {
             Effect::Persist { id, .. } | Effect::Checkpoint { id, .. } => {
                 self.pending_inputs.push((member, Input::Persisted(id)));
             }
-            // With a real disk, the message must wait until the write `after` is durable.
+            // With a real disk, the message would have to wait until the write that it depends on
+            // is durable.
             Effect::Send { to, envelope, .. } => {
                 let lost = self.isolated.as_ref().is_some_and(|cut| *cut == member || *cut == to);
                 if !lost {
@@ -116,7 +119,8 @@ impl Driver {
                 log(&format!("starts the service under term {term}"));
                 self.started_at_ms.insert(member, self.now_ms);
             }
-            // This service stops at once. A real one has until `by`; then the guard steps in.
+            // This service stops at once. A real one has until the command's `deadline`, after
+            // which the guard stops it by force.
             Effect::HolderCommand(HolderCommand::Stop { ticket, term, reason, .. }) => {
                 log(&format!("stops the service: {reason:?}"));
                 self.stopped_at_ms.insert(member.clone(), self.now_ms);
@@ -177,7 +181,8 @@ fn describe_event(event: &RegistryEvent) -> Option<String> {
     }
 }
 
-/// A member with an empty disk. `number` stands in for all that a daemon draws at random.
+/// A member with an empty disk. The ids and the seed, which a daemon would draw at random, are
+/// derived from `number`.
 fn new_member(number: u8, member: MemberName, role: Role) -> Member {
     let planned =
         |(voter, role)| PlannedMember { name: member_name(voter), role, addresses: vec![] };

@@ -1,13 +1,14 @@
 //! The clock audit: checks that this node's clock runs at the same rate as the voters' clocks.
 //!
-//! Leases assume that no clock's rate is wrong by more than ρ. Nobody can prove that in advance,
-//! but every answer carries the voter's clock. So a node detects afterwards that its clock drifts,
-//! or that it was paused from outside (its clocks stood still, so it did not notice). It then stops
-//! its services and raises an alarm.
+//! Leases assume that no clock's rate is wrong by more than the drift bound ρ. That cannot be
+//! proven in advance, but every renewal response carries a reading of the voter's clock. From these
+//! a node detects afterwards that its own clock drifts, or that it was paused from outside while
+//! its clocks stood still. It then stops its services and raises an alarm.
 //!
-//! Suppose that the voter's clock advanced by `ec` between two answers. Between the same two
-//! readings, the holder's clock advanced by at least `sent₁ − received₀` and at most
-//! `received₁ − sent₀`.
+//! A voter reads its clock at some point between the sending of a renewal and the receipt of the
+//! response. Between two such readings, the holder's clock therefore advanced by at least `sent₁ −
+//! received₀` and at most `received₁ − sent₀`. The audit compares the advance of the voter's clock
+//! with this range.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -51,7 +52,8 @@ impl ClockAudit {
         self.timing = timing;
     }
 
-    /// Long enough to distinguish a drift of ρ from variation in the round-trip time.
+    /// How long a baseline sample is kept. It must be long enough for excessive drift to stand out
+    /// from variation in the round-trip time.
     fn comparison_window(&self) -> Duration {
         self.timing.promise * 10
     }
@@ -106,9 +108,10 @@ impl ClockAudit {
         Duration::from_micros(us as u64)
     }
 
-    /// Returns a reason to distrust this node's clock if a majority of the voters has run ahead of
-    /// it beyond the bound. If only one voter is ahead, that voter is at fault. A clock that is
-    /// behind ours only makes the promises of its voter last longer.
+    /// Returns a reason to distrust this node's clock if the clocks of a majority of voters have
+    /// run ahead of it beyond the drift bound. If only a minority is ahead, those voters are
+    /// presumed at fault. Slow voter clocks are harmless, because they only make promises last
+    /// longer.
     pub fn distrust_reason(&self, voters: &BTreeSet<MemberId>) -> Option<String> {
         if !rules::clock_audit_distrusts_local_clock(voters, self.voters_ahead_by.keys()) {
             return None;
@@ -142,7 +145,7 @@ mod tests {
     fn drift_within_bound_reports_no_deviation() {
         let mut audit = ClockAudit::new(Profile::MetroFast.timing());
         for i in 0..1000u64 {
-            // 1 % fast, round trip jittering from 1 to 40 ms.
+            // The voter's clock runs 1 % fast, and the round-trip time varies from 1 to 40 ms.
             let (sent, rtt) = (i * 130, 1 + i * 7 % 40);
             let deviation = audit.record_sample(
                 MemberId(1),

@@ -1,11 +1,12 @@
 //! Deserializers that enforce a bound while they read a value, not afterwards.
 //!
-//! The code adds and multiplies durations everywhere. A duration near the maximum of its type would
-//! overflow and end the process.
+//! Durations are bounded because the protocol code adds and multiplies them. A duration near the
+//! maximum of its type would overflow and end the process.
 //!
-//! An operation takes two bytes on the wire and a hundred in memory. Decoding a frame of 4 MiB
-//! before refusing it would take 300 MB. That is enough to kill an arbitrator that serves a
-//! thousand other tenants. So reading a list fails as soon as the list exceeds its bound.
+//! Lists are bounded because a ledger operation takes as little as two bytes on the wire, but over
+//! a hundred in memory. Decoding a frame of 4 MiB before refusing it would take 300 MB, enough to
+//! kill an arbitrator that serves a thousand other tenants. Reading a list therefore fails as soon
+//! as the list exceeds its bound.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,7 +17,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
 use crate::entry::Entry;
-use crate::limits::{MAX_APPEND_ENTRIES, MAX_BATCH_OPS, MAX_DURATION, MAX_LOSSES};
+use crate::limits::{MAX_APPEND_ENTRIES, MAX_BATCH_OPS, MAX_DURATION, MAX_TOLERATED_LOST_RENEWALS};
 use crate::timing::Timing;
 
 /// Rejects a duration longer than `MAX_DURATION`.
@@ -39,10 +40,14 @@ pub(crate) fn ppm<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::
     }
 }
 
-/// Rejects a number of tolerated packet losses above `MAX_LOSSES`.
+/// Rejects a number of tolerated packet losses above `MAX_TOLERATED_LOST_RENEWALS`.
 pub(crate) fn losses<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
     let losses = u32::deserialize(deserializer)?;
-    if losses <= MAX_LOSSES { Ok(losses) } else { Err(D::Error::custom("too many losses")) }
+    if losses <= MAX_TOLERATED_LOST_RENEWALS {
+        Ok(losses)
+    } else {
+        Err(D::Error::custom("too many losses"))
+    }
 }
 
 /// The length prefix of a list is untrusted, so it must not decide the size of an allocation.
@@ -65,7 +70,7 @@ where
 
 /// The entries of one append. The total number of their operations is bounded.
 pub(crate) fn entries<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Entry>, D::Error> {
-    // The largest batch may come with others that are empty.
+    // Even an entry without operations weighs 1, so allow one full batch plus 1 per entry.
     let (items, weight) = (MAX_APPEND_ENTRIES, MAX_BATCH_OPS + MAX_APPEND_ENTRIES);
     deserializer.deserialize_seq(BoundedListVisitor {
         max_items: items,

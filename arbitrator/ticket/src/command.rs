@@ -5,7 +5,7 @@ use tierce_remedy::Remedy;
 
 use crate::configuration::Role;
 use crate::data::DataOp;
-use crate::entry::{Note, Policy, Proof, Scope, SiteState};
+use crate::entry::{Note, Policy, Proof, ResolvedAttributeScope, SiteState};
 use crate::ids::{AttributeName, LogIndex, MemberName, StoreId, Term, TicketId, TicketName};
 use crate::limits::{MAX_ADDRESSES, MAX_STATEMENTS};
 use crate::report::{SiteUpdate, TicketUpdate};
@@ -68,7 +68,7 @@ pub enum Command {
         state: SiteState,
         note: Note,
     },
-    /// An operator or a device confirms that the nodes of an ended session are down.
+    /// An operator or a fence device confirms that the nodes of the site's ended session are down.
     ConfirmDown {
         site: MemberName,
         proof: Proof,
@@ -87,8 +87,8 @@ pub enum Command {
         name: MemberName,
     },
     SetTiming(Timing),
-    /// A read (ReadIndex). It is answered when this member's registry has caught up with the ledger
-    /// as of the request.
+    /// A linearizable read, like Raft's ReadIndex. It is answered once this member's registry
+    /// includes everything that was committed when the request was made.
     Read,
     /// Disaster recovery: an operator declares all other members permanently lost, and this site
     /// becomes the only voter. Handled locally and never forwarded.
@@ -99,12 +99,13 @@ pub enum Command {
         statements: Vec<SignedStatement>,
         note: Note,
     },
-    /// Grants the ticket to this site of a pair without the other site. Never forwarded.
+    /// In a cluster of two sites without an arbitrator, grants the ticket to this site without the
+    /// other site's vote. Handled locally and never forwarded to the leader.
     ForceGrant {
         name: TicketName,
     },
-    /// Stops the ticket's services here now, and revokes it once a majority is reachable. Never
-    /// forwarded.
+    /// Stops the ticket's services at this site now, and revokes the ticket once a majority is
+    /// reachable. Handled locally and never forwarded to the leader.
     LocalRevoke {
         name: TicketName,
     },
@@ -122,8 +123,9 @@ pub enum Command {
         site: MemberName,
         update: Box<TicketUpdate>,
     },
-    /// A holder's own move, which applies only to `term` and overrides no other handover. With
-    /// `force`, it is the forced revoke of the handover to `to` that is under way.
+    /// A move that the holder itself requests. It applies only while the ticket has `term`, and
+    /// does not replace another handover. With `force`, it turns the ongoing handover to `to` into
+    /// a forced revoke.
     HandOver {
         name: TicketName,
         term: Term,
@@ -139,7 +141,7 @@ impl Command {
     }
 }
 
-/// Like `Scope`, but identifies the ticket by name instead of by id.
+/// Like `ResolvedAttributeScope`, but identifies the ticket by name instead of by id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AttributeScope {
     Site(MemberName),
@@ -151,11 +153,11 @@ impl AttributeScope {
     pub(crate) fn resolve(
         &self,
         lookup_ticket: impl Fn(&TicketName) -> Option<TicketId>,
-    ) -> Option<Scope> {
+    ) -> Option<ResolvedAttributeScope> {
         match self {
-            AttributeScope::Site(s) => Some(Scope::Site(s.clone())),
+            AttributeScope::Site(s) => Some(ResolvedAttributeScope::Site(s.clone())),
             AttributeScope::TicketAt(t, s) => {
-                lookup_ticket(t).map(|t| Scope::TicketAt(t, s.clone()))
+                lookup_ticket(t).map(|t| ResolvedAttributeScope::TicketAt(t, s.clone()))
             }
         }
     }
@@ -163,8 +165,8 @@ impl AttributeScope {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Decided at this index. A grant also returns its term. A move, revoke or forced revoke has
-    /// only begun; the registry shows when it ends.
+    /// The command was committed. `term` is set for a grant. A move, revoke or forced revoke has
+    /// only begun at this point, and the registry shows when it ends.
     Done {
         /// The entry that decided the command. For a read, the registry is at least this recent.
         index: LogIndex,
@@ -181,7 +183,7 @@ impl core::fmt::Display for Outcome {
         match self {
             Self::Done { .. } => f.write_str("committed"),
             Self::Refused(refusal) => write!(f, "refused: {refusal}"),
-            Self::Unknown { reason: why } => write!(f, "result unknown: {why}"),
+            Self::Unknown { reason } => write!(f, "result unknown: {reason}"),
         }
     }
 }

@@ -38,7 +38,7 @@ pub struct MemberInfo {
 pub struct Configuration {
     /// Identity of the cluster; never changes.
     pub cluster: ClusterId,
-    /// Prefix of all terms; grows only by disaster recovery.
+    /// The upper part of all new terms. Only a disaster recovery or a forced grant raises it.
     pub generation: Generation,
     /// Members whose promises and votes count towards a majority.
     #[serde(deserialize_with = "crate::bounded::map::<_, _, _, { limits::MAX_VOTERS }>")]
@@ -48,7 +48,7 @@ pub struct Configuration {
     pub learners: BTreeMap<MemberId, MemberInfo>,
     /// Only grows, so that an id is never reused.
     pub next_member_id: MemberId,
-    /// Satisfies the inequalities I1 to I5.
+    /// Satisfies the timing inequalities I1 to I5 of docs/protocol.md.
     pub timing: Timing,
     /// The first 16 bytes of a SHA-256 over the settings that must be equal in all configuration
     /// files.
@@ -99,8 +99,9 @@ impl Configuration {
         FoundingConfiguration { keys: keys.collect(), configuration: self }
     }
 
-    /// The member that `next` removes for good. Such an entry skips one member number. The first
-    /// step of an admission with a new store also drops a member, but skips no number.
+    /// Returns the member that `next` removes permanently. A member that is readmitted with a new
+    /// store also disappears for a while. To tell the two cases apart, a permanent removal advances
+    /// `next_member_id` without assigning the skipped id.
     pub(crate) fn member_removed_by(&self, next: &Self) -> Option<&MemberName> {
         let skips = next.generation == self.generation
             && next.next_member_id > self.next_member_id

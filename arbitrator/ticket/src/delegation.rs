@@ -1,9 +1,10 @@
-//! Delegation within a site (R16): the other nodes request the remaining lease time.
+//! Delegation of the lease within a site (R16). Each node asks the coordinator how much lease time
+//! remains.
 //!
-//! A node scales the coordinator's response by (1−ρ)/(1+ρ) and counts on its own clock from the
-//! moment when it *sent* the request. So its time ends before the coordinator's, whatever the
-//! network delay. The coordinator never pushes time, so a message that waited in a queue cannot
-//! extend a lease.
+//! The node shortens the answer by the factor (1−ρ)/(1+ρ), where ρ is the bound on clock drift, and
+//! counts on its own clock from when it *sent* the request. Its lease therefore ends before the
+//! coordinator's, whatever the network delay. The coordinator never sends lease time unasked, so a
+//! message that waited in a queue cannot extend a lease.
 
 use std::time::Duration;
 
@@ -25,9 +26,10 @@ pub struct DelegationRequest {
 pub struct DelegationResponse {
     /// Echoes the request's sequence number.
     pub seq: u64,
-    /// Term under which dependents may run.
+    /// The term under which the ticket's resources may run.
     pub term: Term,
-    /// Time until the ticket's deadline D, on the coordinator's clock. Zero if there is no lease.
+    /// Time until the ticket's lease deadline, on the coordinator's clock. Zero if there is no
+    /// lease.
     pub remaining: Duration,
 }
 
@@ -57,8 +59,9 @@ impl DelegatedLease {
         self.extend(sent_at, response.term, response.remaining, timing.rho_ppm);
     }
 
-    /// For callers that match responses to requests themselves. `sent_at` is when the node sent the
-    /// request, and `remaining` is the coordinator's time until D.
+    /// Extends the lease, for callers that match responses to requests themselves. `sent_at` is
+    /// when the node sent the request, and `remaining` is the lease time that the coordinator
+    /// reported.
     ///
     /// An older term never replaces a newer one, and the deadline of a term never moves back.
     pub fn extend(&mut self, sent_at: HolderTime, term: Term, remaining: Duration, rho_ppm: u32) {
@@ -66,12 +69,12 @@ impl DelegatedLease {
         self.latest_grant = self.latest_grant.max(Some((term, deadline)));
     }
 
-    /// The newest term and its deadline D, even if D has passed.
+    /// The newest term and its lease deadline, even if that has passed.
     pub fn latest_grant(&self) -> Option<(Term, HolderTime)> {
         self.latest_grant
     }
 
-    /// Returns the term and its deadline D, or `None` once D has passed.
+    /// Returns the term and its lease deadline, or `None` once the deadline has passed.
     pub fn unexpired_grant(&self, now: HolderTime) -> Option<(Term, HolderTime)> {
         self.latest_grant.filter(|(_, deadline)| now < *deadline)
     }

@@ -1,7 +1,8 @@
 //! A member's persistent state, and the journal records that rebuild it.
 //!
-//! A restart deliberately forgets the rest (promises, leases, readiness). The quarantine of R4
-//! makes up for that.
+//! Promises, leases and readiness are deliberately not persisted. That is safe because a restarted
+//! voter acts as if it had just promised every session, until any forgotten promise must have ended
+//! (the quarantine of R4).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,7 +14,7 @@ use crate::entry::{FenceTarget, FenceVote};
 use crate::ids::{ClusterId, Incarnation, MemberId, StoreId};
 use crate::ledger::{DurableLedger, LedgerRecord};
 
-#[allow(clippy::large_enum_variant)] // few are alive at a time, and all pass through once
+#[allow(clippy::large_enum_variant)] // records are short-lived, so boxing would save little
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberRecord {
     /// The first record of a store and of each checkpoint. The driver appends the private key.
@@ -26,10 +27,10 @@ pub enum MemberRecord {
     Ledger(LedgerRecord),
     /// A fence vote (R2, R3). It is durable before it is sent.
     Fence(FenceVote),
-    /// The largest T ever promised (R1, R2).
+    /// The longest promise duration that this voter has ever granted (R1, R2).
     MaxPromise(#[serde(deserialize_with = "crate::bounded::duration")] Duration),
-    /// The last known age of another member's store (R5b). If the record names this member's own
-    /// store, then that store is an older copy of one with this age, and is no longer used.
+    /// The last known `StoreAge` of another member's store (R5b). If `store` is this member's own,
+    /// a peer has seen it further advanced, so it was rolled back and is no longer used.
     ObservedStore {
         store: StoreId,
         age: StoreAge,
@@ -38,8 +39,8 @@ pub enum MemberRecord {
     },
 }
 
-/// How far a store has advanced (R5b). The age only grows. A store that comes back with a smaller
-/// age is an older copy.
+/// Counters that show how far a store has advanced (R5b). They only grow, so a store that comes
+/// back with smaller values was rolled back, for example by restoring a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreAge {
     pub open_count: u64,
@@ -73,7 +74,7 @@ pub struct DurableState {
     pub identity: Option<(ClusterId, MemberId)>,
     pub ledger: DurableLedger,
     pub fence_votes: BTreeMap<FenceTarget, FenceVote>,
-    /// Largest T ever promised.
+    /// The longest promise duration that this voter has ever granted.
     pub max_promise: Duration,
     /// The age of each peer's store, and the incarnation that reported it. Includes the local store
     /// only if that is known to have been rolled back.

@@ -1,7 +1,7 @@
 //! Ledger entries and the operations in them.
 //!
-//! A batch is applied as a whole. R10 puts the expiry of a dead site's session and all resulting
-//! grants into one batch. So losing a site with 10,000 tickets costs one round.
+//! A batch is applied atomically. The expiry of a lost site's session and all resulting grants go
+//! into one batch (R10), so even 10,000 tickets are taken over in one round of replication.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,7 +50,8 @@ pub enum Payload {
         #[serde(deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_BATCH_OPS }>")]
         Vec<Op>,
     ),
-    /// Entry 1. No leader writes it.
+    /// The first entry of the ledger. It is written when the cluster is founded, before there is a
+    /// leader.
     Founding(Box<FoundingConfiguration>),
 }
 
@@ -69,7 +70,7 @@ crate::keywords! {
     /// Must be met before the ticket of a lost holder is granted again.
     #[derive(Default)]
     pub enum RegrantCondition {
-        /// The promises have run out.
+        /// The voters' promises to the old holder have run out.
         #[default]
         Lapse = "lapse",
         /// A fence device confirmed the power-off of every node that could run dependents.
@@ -120,7 +121,8 @@ pub struct Policy {
     /// Attributes that a site must have, with the value, to be granted the ticket.
     #[serde(deserialize_with = "crate::bounded::map::<_, _, _, { limits::MAX_ATTRIBUTES }>")]
     pub required_attributes: BTreeMap<AttributeName, String>,
-    /// Stop budget B of this ticket; at most the B of the timing.
+    /// The time that the ticket's resources have to stop (the stop budget B). It is at most the
+    /// cluster's `Timing::stop_budget`.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub stop_budget: Duration,
 }
@@ -153,12 +155,13 @@ pub enum FenceTarget {
 pub struct FenceVote {
     pub voter: MemberId,
     pub target: FenceTarget,
-    /// `Lapsed` if the timer ran out, or `Fenced`/`Operator` if a proof replaced the timer.
+    /// `Lapsed` if the voter's promise ran out. `Fenced` or `Operator` if a proof of power-off let
+    /// it vote without waiting for that.
     pub basis: Proof,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Scope {
+pub enum ResolvedAttributeScope {
     Site(MemberName),
     TicketAt(TicketId, MemberName),
 }
@@ -199,7 +202,8 @@ pub enum Op {
         #[serde(deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_VOTERS }>")]
         votes: Vec<FenceVote>,
     },
-    /// The ticket goes to this session; its term is this entry's index (R9).
+    /// Grants the ticket to the session `to`. The new term consists of the current generation and
+    /// this entry's index (R9).
     Grant {
         ticket: TicketId,
         to: SessionId,
@@ -224,7 +228,8 @@ pub enum Op {
         term: Term,
         note: Note,
     },
-    /// The ticket is revoked by force from its live holder: from here on no voter extends it.
+    /// Begins a forced revoke from a live holder. A voter that has applied this no longer extends
+    /// the ticket's lease.
     ForcedRevoke {
         ticket: TicketId,
         term: Term,
@@ -257,7 +262,8 @@ pub enum Op {
         ticket: TicketId,
         note: Note,
     },
-    /// Ends a hold or a one-move window.
+    /// Allows automatic moves again, after an operator's hold or after the ticket's
+    /// `min_move_interval`.
     Resume {
         ticket: TicketId,
     },
@@ -269,7 +275,7 @@ pub enum Op {
     },
     /// Sets an attribute; `None` removes it.
     SetAttribute {
-        scope: Scope,
+        scope: ResolvedAttributeScope,
         name: AttributeName,
         value: Option<String>,
     },
@@ -278,7 +284,7 @@ pub enum Op {
         state: SiteState,
         note: Note,
     },
-    /// The key of a member that was admitted later.
+    /// Records the public key of a member that was admitted after the founding.
     AddKey(MemberKey),
     /// Evidence for other operations in the same entry. Has no effect by itself.
     Signed(Box<SignedStatement>),

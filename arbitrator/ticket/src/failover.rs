@@ -89,10 +89,12 @@ struct GrantInputs {
     live_sessions: Vec<SessionId>,
 }
 
-/// The one-move windows. The leader times each on its own clock, from when it first saw the window.
-/// A new leader starts counting again, so a window is never cut short. The windows are sorted by
-/// their end: after a site is lost, every ticket has one for an hour, and the leader checks them
-/// hundreds of times a second.
+/// Timers for the `min_move_interval` during which a ticket stays in place after an automatic move.
+/// The leader times each window on its own clock, from when it first saw the window. A new leader
+/// starts counting again, so a window is never cut short.
+///
+/// `expiries` is sorted so that checks are cheap: after a site is lost, every ticket may have a
+/// window for an hour, and the leader checks them hundreds of times a second.
 #[derive(Debug, Default)]
 struct MoveWindows {
     refreshed_at_index: Option<LogIndex>,
@@ -129,7 +131,7 @@ impl MoveWindows {
 #[derive(Debug, Default)]
 pub struct FailoverController {
     tallies: BTreeMap<FenceTarget, FenceVoteTally>,
-    /// Each proof is signed by the site whose device gave it.
+    /// Proofs of power-off, each signed by the site whose fence device confirmed it.
     device_proofs: BTreeMap<SessionId, SignedStatement>,
     readiness: BTreeMap<MemberName, Readiness>,
     /// Incremented whenever a site's readiness changes.
@@ -186,11 +188,13 @@ impl FailoverController {
         if !self.device_proofs.contains_key(&session)
             && let Some(tally) = self.tallies.get_mut(&FenceTarget::Session(session))
         {
-            tally.requested_at = None; // voters that were asked without the proof are waiting for their timers
+            // Ask again at once, because voters that were asked without the proof are still waiting
+            // for their promises to end.
+            tally.requested_at = None;
         }
         self.device_proofs.insert(session, proof);
         if self.device_proofs.len() > limits::MAX_PENDING_FENCES {
-            self.device_proofs.pop_first(); // sessions are numbered in their order
+            self.device_proofs.pop_first(); // the lowest id is the oldest session
         }
     }
 
@@ -268,7 +272,8 @@ impl FailoverController {
         });
         let mut targets = BTreeSet::new();
         for (session, _) in context.registry.open_sessions() {
-            // Ask a little early. A voter keeps the request until its own timer has run out.
+            // Request fence votes shortly before the promise ends. That is safe, because each voter
+            // holds the request until its own promise has ended.
             let remaining = context
                 .promises
                 .earliest_fence_time(FenceTarget::Session(session))
@@ -343,7 +348,8 @@ impl FailoverController {
         context: &FailoverContext<'_>,
         ready: Vec<(FenceTarget, Vec<FenceVote>)>,
     ) -> Vec<Op> {
-        // If no site's vote proves the power-off, the signed proof goes into the same entry.
+        // If a fence device has confirmed the power-off but no site's vote says so, the batch also
+        // needs a `ConfirmDown` to record that proof.
         let unproven = ready.iter().filter(|(target, votes)| {
             self.signed_proof(*target).is_some()
                 && !votes.iter().any(|v| context.registry.proves_power_off(v))
@@ -402,7 +408,7 @@ impl FailoverController {
         let sites = registry.site_names();
         let mut ops = Vec::new();
         for ticket in registry.watched_tickets() {
-            let Ownership::Free { needs_holder: true, reason: because, successor } =
+            let Ownership::Free { needs_holder: true, reason: free_reason, successor } =
                 &ticket.ownership
             else {
                 continue;
@@ -410,7 +416,7 @@ impl FailoverController {
             if ticket.missing_proof().is_some() {
                 continue;
             }
-            // An operator's choice overrides mode, preference and hold.
+            // A successor named by a move overrides the mode, the site preference and any hold.
             let successor_session = successor
                 .as_ref()
                 .and_then(|s| self.check_eligibility(context, registry, ticket, s).ok());
@@ -419,9 +425,9 @@ impl FailoverController {
                 continue;
             }
             if ticket.policy.mode == FailoverMode::Manual {
-                // The site released the ticket only because its agent restarted, so it gets the
-                // ticket back.
-                if let (FreeReason::Released { by }, None) = (because, successor)
+                // A manual ticket never moves automatically. But if its site released it and has
+                // opened a new session since, the agent merely restarted, so the site gets it back.
+                if let (FreeReason::Released { by }, None) = (free_reason, successor)
                     && let Ok(session) = self.check_eligibility(context, registry, ticket, by)
                     && session.0 > ticket.last_term.index().0
                 {
@@ -429,13 +435,13 @@ impl FailoverController {
                 }
                 continue;
             }
-            let previous_site = match because {
+            let previous_site = match free_reason {
                 FreeReason::Lost { site, .. } | FreeReason::Released { by: site } => Some(site),
                 FreeReason::NeverGranted => None,
             };
             // Returning to the previous site is not a move. Under an operator's hold, the ticket
-            // can only return. In a one-move window, it goes elsewhere only if that site is not
-            // eligible.
+            // can only return. During `min_move_interval`, the previous site is preferred to the
+            // others.
             let mut candidates: Vec<&MemberName> = match ticket.hold {
                 Some(_) => previous_site.into_iter().collect(),
                 None => Vec::new(),
@@ -443,7 +449,8 @@ impl FailoverController {
             if !matches!(ticket.hold, Some(Hold::Operator(_))) {
                 candidates.extend(ticket.ranked_sites(&sites));
             }
-            // The least loss comes before any preference.
+            // Sites that would lose less data come first. The sort is stable, so the order above
+            // only breaks ties.
             let loss = |site| {
                 ticket
                     .takeover_loss_at_site(site, &sites)
@@ -555,7 +562,8 @@ impl FailoverController {
             }
         }
         next = earliest(next, self.move_windows.next_expiry());
-        // Never return a deadline in the past, because nothing might clear it. Check again soon.
+        // An overdue timer may stay overdue, for example while votes are missing. Wait at least 1
+        // ms so that the caller does not spin.
         next.map(|t| t.max(context.now + Duration::from_millis(1)))
     }
 }

@@ -17,7 +17,7 @@ crate::keywords! {
 
 crate::keywords! {
     /// Among findings of one severity, the more urgent cause sorts first. The ledger stores the
-    /// variant's index, so adding one changes the format.
+    /// variant's index, so adding a variant changes the ledger's format.
     pub enum Cause {
         /// A resource does not stop.
         StopFailed = "stop-failed",

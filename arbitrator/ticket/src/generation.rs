@@ -1,14 +1,15 @@
-//! Generations: a site founds one when it decides without a majority.
+//! A site founds a new generation when it decides without a majority, in a disaster recovery or a
+//! forced grant.
 //!
-//! A generation has greater terms, Raft terms and indexes than all earlier ones. So the ledger's
-//! ordinary rules bring a site that returns up to date (docs/decisions/0023).
+//! A generation has greater terms, Raft terms and log indexes than all earlier ones. The ledger's
+//! ordinary rules therefore bring a returning site up to date (docs/decisions/0023).
 
 use crate::configuration::{Configuration, MemberInfo, Role};
 use crate::ids::{Generation, MemberId, RaftTerm};
 
-/// The number of indexes and Raft terms that each generation skips. The other members may have used
-/// some that the founder never saw. The route metrics of `tierce-bgp` and `tierce-ospf` depend on
-/// this number.
+/// The number of log indexes and Raft terms that each new generation skips, because the other
+/// members may have used some that the founding site never saw. The route metrics of `tierce-bgp`
+/// and `tierce-ospf` depend on this number.
 pub(crate) const GENERATION_GAP: u64 = 1 << 24;
 
 impl Generation {
@@ -32,10 +33,11 @@ impl Configuration {
             || self.site_behind_forced_grant().is_some()
     }
 
-    /// The site of a pair that has not caught up with a forced grant yet.
+    /// In a cluster of two sites, returns the one that has not yet caught up with the other's
+    /// forced grant.
     ///
-    /// It is a learner. So is a member that is being admitted, but that one has the newest member
-    /// number. A forced grant skips a number to tell the two apart.
+    /// That site is a learner, like a member that is being admitted. To tell the two apart, a
+    /// forced grant skips a member id, so only a member that is being admitted has the newest id.
     pub fn site_behind_forced_grant(&self) -> Option<(MemberId, &MemberInfo)> {
         let (id, info) = self.learners.first_key_value()?;
         let is_split_pair =
@@ -44,8 +46,9 @@ impl Configuration {
         (is_split_pair && forced).then_some((*id, info))
     }
 
-    /// The next generation that site `local_id` may found after it has seen `raft_term`. The sites
-    /// take turns in the order of their names, so two disconnected sites never found the same one.
+    /// The next generation that site `local_id` may found after it has seen `raft_term`. Generation
+    /// numbers are dealt out to the sites in turn, in name order, so two disconnected sites never
+    /// found the same generation.
     pub(crate) fn next_generation(
         &self,
         local_id: MemberId,

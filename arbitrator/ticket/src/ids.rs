@@ -17,7 +17,7 @@ use crate::limits;
 pub struct NameError {
     /// "member", "copy", "ticket" or "attribute".
     pub kind: &'static str,
-    /// The name as given, cut to a printable length.
+    /// The rejected name, cut to 80 characters so that the error stays readable.
     pub name: String,
     /// The first rule that the name breaks.
     pub reason: &'static str,
@@ -98,8 +98,8 @@ macro_rules! name_type {
 }
 
 name_type!(
-    /// A member's name: a site or an arbitrator, unique within its tenant. It is a DNS label, so
-    /// that it can stand in certificates and records.
+    /// The name of a site or an arbitrator, unique within its tenant. It must be a valid DNS label,
+    /// so that it can be used in certificates and DNS records.
     MemberName,
     "member",
     limits::MAX_MEMBER_NAME_BYTES,
@@ -196,7 +196,8 @@ macro_rules! number_type {
         #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
         pub struct $name(pub $inner);
 
-        /// Rejects a number that is too large to count up from.
+        /// Rejects a number above the type's limit, so that input cannot make a later increment
+        /// overflow.
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
                 let number = <$inner>::deserialize(d)?;
@@ -232,11 +233,13 @@ number_type!(
     LogIndex(u64) up to limits::MAX_LOG_INDEX
 );
 number_type!(
-    /// An election number of the ledger (what Raft calls term; *term* is the fencing token here).
+    /// The number of an election in the ledger. Raft calls it just "term", but in Tierce [`Term`]
+    /// is the fencing token of a grant.
     RaftTerm(u64) up to limits::MAX_LOG_INDEX
 );
 number_type!(
-    /// One incarnation of a site's agent as holder: the index of the entry that opened it.
+    /// Identifies a session, the time in which a site renews its lease without a gap. The value is
+    /// the index of the ledger entry that opened the session.
     SessionId(u64) up to limits::MAX_LOG_INDEX
 );
 number_type!(
@@ -314,7 +317,8 @@ impl fmt::Debug for Term {
     }
 }
 
-/// Chosen at random when the store is created.
+/// Identifies a member's state on disk. It is chosen at random when the store is created, so peers
+/// notice if a member has lost its store (R5a).
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct StoreId(pub [u8; 16]);
 

@@ -8,8 +8,8 @@ pub struct UnknownKeyword {
     pub allowed: &'static [&'static str],
 }
 
-/// Defines an enum with one word for each value. JSON, `Display` and `FromStr` all use that word.
-/// Postcard uses the position, so add new values at the end.
+/// Defines an enum with one keyword for each variant. JSON, `Display` and `FromStr` all use that
+/// keyword. Add new variants at the end, because postcard encodes a variant by its position.
 #[macro_export]
 macro_rules! keywords {
     ($(

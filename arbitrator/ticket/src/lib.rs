@@ -1,4 +1,5 @@
-//! The ticket protocol. It decides which site may run a service, so that two never may at once.
+//! The ticket protocol. It decides which site may run a service, and ensures that two sites never
+//! run it at the same time.
 //!
 //! The crate consists of state machines without I/O, clocks, threads, randomness or logging. They
 //! take inputs with a local time and return effects. The same code runs in the daemons, the model

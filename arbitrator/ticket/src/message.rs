@@ -27,8 +27,8 @@ pub struct Envelope {
     pub cluster: ClusterId,
     /// Zero until the sender has been admitted.
     pub from: MemberId,
-    /// The age of the sender's store at the time of sending (R5b). It includes the open count as
-    /// well as the number of records on disk, because the message may arrive late. All zero if not
+    /// The open count and record count of the sender's store at the time of sending (R5b). The open
+    /// count lets the receiver recognize a late message from before a restart. All zero if not
     /// reported.
     pub age: StoreAge,
     pub message: Message,
@@ -111,7 +111,8 @@ pub struct Hello {
 pub enum StoreVerdict {
     /// The store belongs to the cluster, and the responder has seen no newer copy of it.
     Known,
-    /// The responder has seen a greater age, so the store was rolled back or cloned (R5c).
+    /// The responder has seen this store with higher counters, so it was rolled back or cloned
+    /// (R5c).
     Outdated { newest_age: StoreAge },
     /// The store does not belong to the cluster, so its member must be admitted first (R5a).
     Unknown,
@@ -131,7 +132,7 @@ pub struct RenewResponse {
     /// Echoed from the request, so that the holder can count the lease from the time of sending
     /// (R12).
     pub seq: RenewalSeq,
-    /// Input to the holder's clock audit.
+    /// The voter's clock when it answered. The holder uses it to detect clock drift.
     pub voter_time: VoterTime,
     pub verdict: RenewVerdict,
 }
@@ -141,7 +142,7 @@ pub enum RenewVerdict {
     /// The voter will not fence the session for `promise`, counted from receipt of the renewal
     /// (R1).
     Promised {
-        /// T in docs/protocol.md.
+        /// The promise time, called T in docs/protocol.md.
         #[serde(deserialize_with = "crate::bounded::duration")]
         promise: Duration,
         /// Newest configuration in the voter's log.
@@ -169,7 +170,7 @@ pub enum RenewRefusal {
 pub struct Readiness {
     /// The session that would receive the grants.
     pub session: SessionId,
-    /// Applies to all tickets of the site.
+    /// If set, the site cannot take over any ticket.
     pub not_ready_reason: Option<String>,
     /// Tickets that are not listed are ready.
     #[serde(deserialize_with = "crate::bounded::list::<_, _, { limits::MAX_TICKETS }>")]

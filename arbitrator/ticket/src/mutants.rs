@@ -53,7 +53,7 @@ macro_rules! bugs {
 bugs! {
     /// A voter answers a renewal and does not set its timer.
     PromiseNotKept = "promise-not-kept" breaks "R1";
-    /// A voter promises a larger T than the one on its disk.
+    /// A voter promises for longer than the maximum promise time on its disk.
     PromisedBeforeDurable = "promised-before-durable" breaks "R1";
     /// A voter votes while its timer still runs.
     VotesEarly = "votes-early" breaks "R2";
@@ -101,7 +101,7 @@ bugs! {
     GrantedWhileHeld = "granted-while-held" breaks "R9";
     /// A session's expiry is decided first, the grants that follow from it afterwards.
     ExpiryAlone = "expiry-alone" breaks "R10";
-    /// A change of voters does not wait for T after the previous change.
+    /// A change of voters does not wait for the promise time after the previous change.
     VotersChangeAtOnce = "voters-change-at-once" breaks "R11";
     /// Voters change again before the last change is committed.
     TwoChangesOpen = "two-changes-open" breaks "R11";
@@ -195,7 +195,7 @@ bugs! {
     DivergedPromoted = "diverged-promoted" breaks "D8";
     /// Answers do not name tickets that are being revoked by force.
     ForcedRevokeNotNamed = "forced-revoke-not-named" breaks "forced revoke";
-    /// A voter fences a ticket without waiting for T after the start of its forced revoke.
+    /// In a forced revoke, a voter fences the ticket without waiting for the promise time.
     ForcedRevokeAtOnce = "forced-revoke-at-once" breaks "forced revoke";
     /// A session that supersedes another does not count as promised from its opening.
     OpeningNotPromised = "opening-not-promised" breaks "supersession";
@@ -203,7 +203,7 @@ bugs! {
     LapseIsProof = "lapse-is-proof" breaks "fence proof";
     /// The clock audit finds nothing.
     AuditBlind = "audit-blind" breaks "clock audit";
-    /// The holder does not shorten T by the bound on clock drift.
+    /// The holder does not shorten the promise time by the bound on clock drift.
     HolderTimeUnscaled = "holder-time-unscaled" breaks "I1";
     /// A configuration in which stopping does not fit into the lease is accepted.
     StopDoesNotFit = "stop-does-not-fit" breaks "I2";

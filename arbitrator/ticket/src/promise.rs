@@ -1,21 +1,22 @@
 //! A voter's promises to sessions, and the conditions for its fence votes (R1 to R4).
 //!
 //! A promise is a timer on the voter's own clock. It starts when a renewal *arrives*, and only this
-//! voter reads it. Promises are volatile. After a restart, the voter treats every session as
-//! promised for the largest T that it ever gave (the quarantine, R2, R4). A fence vote is
-//! different: it is durable before it is sent, and it is never withdrawn (R3).
+//! voter reads it. Promises are not written to disk. So after a restart, the voter treats every
+//! session as promised for the longest time that it has ever promised. This wait is called the
+//! quarantine (R2, R4). A fence vote is different: it is durable before it is sent, and it is never
+//! withdrawn (R3).
 //!
-//! Invariants: `never_promise_fenced` (R3), `fence_only_after_timer` (R2), both asserted where the
-//! decision is made.
+//! Assertions check that a fenced session is never promised again (R3), and that no vote is cast
+//! too early (R2).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::registry::Ticket;
 use crate::entry::{FenceTarget, FenceVote, Proof};
 use crate::ids::{ConfigIndex, MemberId, SessionId, Term, TicketId};
 use crate::limits;
 use crate::message::{RenewRefusal, RenewRequest, RenewResponse, RenewVerdict};
+use crate::registry::Ticket;
 use crate::registry::{Registry, SessionState};
 use crate::rules;
 use crate::time::{VoterTime, earliest};
@@ -41,8 +42,8 @@ pub struct Promises {
 }
 
 impl Promises {
-    /// `max_promise` and `fence_votes` come from the durable state. The quarantine runs from
-    /// `started_at` (R4).
+    /// `max_promise` and `fence_votes` come from the journal. Promises from before `started_at` are
+    /// forgotten, so every session counts as promised for `max_promise` from then (R4).
     pub fn new(
         local_id: MemberId,
         started_at: VoterTime,
@@ -96,7 +97,8 @@ impl Promises {
             None => return RenewVerdict::Refused(RenewRefusal::UnknownSession),
         }
         if !rules::r1_may_promise(promise, self.max_promise) {
-            return RenewVerdict::Refused(RenewRefusal::NotReady); // R1: the largest T is durable first
+            // R1: a longer promise time must be on disk before it is promised.
+            return RenewVerdict::Refused(RenewRefusal::NotReady);
         }
         let deadline = self.promise_deadlines.entry(session).or_default();
         *deadline = rules::r1_promise_deadline(*deadline, now, promise);
@@ -120,7 +122,8 @@ impl Promises {
         }
     }
 
-    /// Starts the ticket's timer. Repeated calls do not restart it.
+    /// Starts the wait after which this voter may fence the grant. Repeated calls do not restart
+    /// it.
     pub fn on_forced_revoke_started(&mut self, now: VoterTime, ticket: TicketId, term: Term) {
         self.revoke_started_at.entry((ticket, term)).or_insert(now);
     }
@@ -129,12 +132,13 @@ impl Promises {
         self.max_promise = self.max_promise.max(promise);
     }
 
-    /// The largest T that may be promised now.
+    /// The longest promise time that is recorded on disk. No longer one may be promised (R1).
     pub fn max_promise(&self) -> Duration {
         self.max_promise
     }
 
-    /// The end of the target's timer (R2) or of the quarantine (R4), whichever is later.
+    /// Returns when this voter's promise for `target` ends (R2), but no earlier than the end of the
+    /// wait after its last restart (R4).
     pub fn earliest_fence_time(&self, target: FenceTarget) -> VoterTime {
         let quarantine = rules::r4_quarantine_end(self.started_at, self.max_promise);
         let timer = match target {
@@ -163,8 +167,9 @@ impl Promises {
         self.fence_votes.get(&target).copied()
     }
 
-    /// A device's proof replaces the timer of a session only. A ticket can be fenced only while the
-    /// registry shows its forced revoke, because a voter that is behind may still be extending it.
+    /// Returns true if this voter may vote to fence `target` now. A fence device's proof skips the
+    /// timer of a session, but not that of a ticket. A ticket also needs its forced revoke in the
+    /// local registry, because until then this voter still extends the ticket's lease.
     pub fn may_fence(
         &self,
         now: VoterTime,
@@ -272,9 +277,9 @@ impl Promises {
         }
     }
 
-    /// Drops the timers and votes that a snapshot of this registry makes obsolete. Call it only for
-    /// a snapshot. A restart begins from the snapshot, so the voter must keep its vote on any
-    /// session that is still open there (R3), however long ago that session ended.
+    /// Drops the timers and votes for sessions and grants that have ended in `registry`. Call this
+    /// only when `registry` is being saved as a snapshot. A restart begins from the last snapshot,
+    /// so the voter must keep its vote on any session that is still open there (R3).
     pub fn prune(&mut self, registry: &Registry) {
         let is_open = |s: SessionId| {
             s.0 > registry.last_applied().0

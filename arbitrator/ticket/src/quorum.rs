@@ -1,4 +1,4 @@
-//! Quorum arithmetic: majorities, and the k-th largest that a majority has reached.
+//! Quorum arithmetic: whether members form a majority, and which value a majority has reached.
 
 use std::collections::BTreeSet;
 
@@ -17,8 +17,8 @@ pub fn has_majority<'a>(
     distinct.len() >= majority_size(voters.len())
 }
 
-/// The largest value that a majority of `voters` has reached or passed; `None` while fewer than a
-/// majority have any value. (`s*` of R12, the commit index of R7.)
+/// Returns the largest value that a majority of `voters` has reached or passed, or `None` if fewer
+/// than a majority have a value. This gives the lease deadline (R12) and the commit index (R7).
 pub fn reached_by_majority<T: Ord + Copy>(
     voters: &BTreeSet<MemberId>,
     value: impl Fn(MemberId) -> Option<T>,

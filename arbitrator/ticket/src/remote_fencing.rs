@@ -1,12 +1,12 @@
 //! Remote fencing: decides when a member powers off a site that a majority cannot reach.
 //!
-//! A device's proof of power-off replaces a voter's timer (R2). It also replaces an operator's
-//! confirmation if a ticket's policy requires more than a lapse. This module also makes sure that
-//! the proof reaches whichever member leads by then.
+//! A fence device's proof of power-off lets a voter vote before its promise has run out (R2). It
+//! also unblocks a ticket whose policy requires such a proof for the next grant. This module sends
+//! the proof to all voters, so that it reaches whichever member leads by then.
 //!
-//! Safety depends on the proof, not on the time of the power-off. The timing only protects a site
-//! that still serves, because a member that cannot reach a site may itself be cut off. So a
-//! power-off is requested in two cases:
+//! Safety depends only on the proof, not on when the site is powered off. But a member that cannot
+//! reach a site may itself be cut off, and must not power off a site that still serves. So a
+//! power-off is requested in only two cases:
 //! - The ledger has expired the site's session, and a ticket waits for proof.
 //! - Early fencing is configured, and a majority of voters has received no renewal for so long that
 //!   the site has started to stop by itself (R14).
@@ -29,7 +29,8 @@ use crate::timing::Timing;
 pub enum PowerOffPolicy {
     /// Powers the site off only if a ticket waits for proof that the site is down.
     WhenProofNeeded,
-    /// Powers the site off as soon as it must stop, so tickets move before the promises expire.
+    /// Also powers the site off once it has missed so many renewals that it must stop its services.
+    /// Its tickets can then move before the promises run out.
     Early,
 }
 
@@ -81,7 +82,8 @@ impl RemoteFencing {
         self.proof_sent_at.insert(session, None);
     }
 
-    /// `remaining` is the time left on that voter's timer.
+    /// Records whether voter `from` also misses the session's renewals. `remaining` is the time
+    /// left on that voter's promise.
     pub fn handle_fence_response(
         &mut self,
         now: VoterTime,
@@ -162,7 +164,8 @@ impl RemoteFencing {
         }
     }
 
-    /// At least 1 ms after the current time. `None` if no site or proof needs attention.
+    /// Returns when `tick` is due, at least 1 ms from now to avoid a busy loop. `None` if no site
+    /// or proof needs attention.
     pub fn next_tick_at(&self, context: &FailoverContext<'_>) -> Option<VoterTime> {
         let retry_interval = context.timing.promise / 4;
         let mut next = None;
@@ -231,14 +234,15 @@ impl SiteMonitor {
     }
 }
 
-/// The time left on a promise when its site starts to stop the services: T − (H − W − B).
+/// Returns the time left on a voter's promise when a site without renewals starts to stop its
+/// services. In the letters of docs/protocol.md, this is T − (H − W − B).
 fn remaining_promise_at_stop(timing: &Timing) -> Duration {
-    let serves = timing.usable_lease().saturating_sub(timing.watchdog_with_drift());
-    timing.promise.saturating_sub(serves.saturating_sub(timing.stop_budget))
+    let until_watchdog = timing.usable_lease().saturating_sub(timing.watchdog_with_drift());
+    timing.promise.saturating_sub(until_watchdog.saturating_sub(timing.stop_budget))
 }
 
 struct PowerOffTarget {
-    /// The site's newest session, which must have stopped renewing.
+    /// The site's newest session. If it is still open, the power-off waits until it stops renewing.
     session: SessionId,
     /// All sessions of the site that need a proof. Never empty.
     sessions: BTreeSet<SessionId>,

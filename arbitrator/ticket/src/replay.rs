@@ -23,11 +23,11 @@ pub struct RecordedEvent {
     pub member: MemberName,
     pub now: ClockReadings,
     pub kind: RecordedEventKind,
-    /// Computed by `fingerprint`.
+    /// The `fingerprint` of the effects that this event produced when it was recorded.
     pub effects_fingerprint: u64,
 }
 
-#[allow(clippy::large_enum_variant)] // most are inputs
+#[allow(clippy::large_enum_variant)] // most events are inputs, so boxing saves little
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecordedEventKind {
     Start {

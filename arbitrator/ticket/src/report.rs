@@ -1,8 +1,8 @@
 //! Site reports that the ledger stores alongside its decisions (decision 0052).
 //!
-//! Only a site knows whether its service runs, so it reports that here, and status is the same at
-//! every site. Drills and evacuations keep their state here too. The failover controller reads
-//! none of it. Any site may write a record, and no arbitrator may ask for one.
+//! Only a site knows whether its service runs. It reports that in the ledger, so that `tierce
+//! status` shows the same at every site. Drills and evacuations keep their state here too. The
+//! failover controller reads none of these records. Only sites may write them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,14 +21,16 @@ use crate::limits::{
 /// A site's report on itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SiteReport {
-    /// The faults of the site as a whole, worst first. Each remedy must be run at that site. A text
-    /// must not change while its fault lasts, because the ledger records each change.
+    /// The faults of the site as a whole, worst first. Each remedy must be run at that site. A
+    /// finding's text must stay the same while the fault lasts, because each change costs a ledger
+    /// entry.
     #[serde(deserialize_with = "crate::bounded::list::<_, _, MAX_SITE_FINDINGS>")]
     pub findings: Vec<Finding>,
     /// The tickets under which the site runs something.
     pub served_tickets: NameList<TicketName>,
     pub fenceable_sites: NameList<MemberName>,
-    /// The tickets whose resources the site's cluster would not stop.
+    /// The tickets with unmanaged resources, which the site's cluster would not stop on losing the
+    /// ticket.
     pub unmanaged_tickets: NameList<TicketName>,
 }
 
@@ -71,7 +73,8 @@ impl<T> FromIterator<T> for NameList<T> {
 pub enum SiteUpdate {
     /// Replaces the site's report.
     Report(SiteReport),
-    /// A command at this site takes or releases the lock of an evacuation.
+    /// A command at this site takes or releases the lock that keeps two evacuations from running at
+    /// the same time.
     EvacuationLock {
         /// Identifies the command among those at this site.
         id: u64,
@@ -83,11 +86,9 @@ pub enum SiteUpdate {
 /// The record of one ticket at one site.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TicketRecord {
-    /// The last start that the site has reported.
     pub start: Option<StartReport>,
-    /// The site's present fault with this ticket.
     pub fault: Option<Fault>,
-    /// The Samba server that runs under the ticket.
+    /// Set if a Samba server runs under the ticket, so that the sites can compare their servers.
     pub samba: Option<SambaReport>,
     /// Both sites of a pair held the ticket during a partition, and this site yielded.
     pub diverged: bool,
@@ -139,7 +140,7 @@ impl StartReport {
 /// because the severity and the remedy depend on the other sites.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Fault {
-    /// `NO_GRANT_TERM` at a standby.
+    /// The term of the affected grant, or `NO_GRANT_TERM` if the site does not hold the ticket.
     term: Term,
     pub cause: Cause,
     /// The details, for operators.
@@ -150,7 +151,7 @@ pub struct Fault {
     pub remedy: Option<Remedy>,
 }
 
-/// No grant has this term.
+/// Stands for "no grant". A real term is never 0, because ledger indexes start at 1.
 const NO_GRANT_TERM: Term = Term(0);
 
 impl Fault {
@@ -200,7 +201,8 @@ impl Finding {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SambaReport {
-    /// One digest for each part that the agents compare, in the order of their list.
+    /// One digest for each part of Samba's state that must be equal at all sites. All agents use
+    /// the same order, so the digests are compared by position.
     Digests(
         #[serde(deserialize_with = "crate::bounded::list::<_, _, MAX_SAMBA_DIGESTS>")] Vec<u32>,
     ),
@@ -337,7 +339,7 @@ mod tests {
         }
     }
 
-    /// These bytes are part of the wire format and of the journal's.
+    /// A change of these bytes breaks compatibility with older peers and existing journals.
     #[test]
     fn encoding_matches_golden_bytes() {
         let finding = Finding::site_fault("a", remedy!("b"));

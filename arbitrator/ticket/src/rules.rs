@@ -20,9 +20,8 @@ use crate::registry::Forgery;
 use crate::time::{HolderTime, VoterTime};
 use crate::timing::Timing;
 
-// ----- a voter -------------------------------------------------------------------------------
-
-/// A renewal sets the session's timer to T from now. The timer never goes back.
+/// A renewal extends the voter's promise to `promise` from now. It never shortens a promise that
+/// already runs longer.
 pub(crate) fn r1_promise_deadline(
     until: VoterTime,
     now: VoterTime,
@@ -31,17 +30,20 @@ pub(crate) fn r1_promise_deadline(
     if is_active(Bug::PromiseNotKept) { until } else { until.max(now + promise) }
 }
 
-/// A voter promises no T that is larger than the one on its disk.
+/// A promise may not be longer than the maximum on the voter's disk, because the voter waits only
+/// that long after a restart.
 pub(crate) fn r1_may_promise(promise: Duration, durable: Duration) -> bool {
     promise <= durable || is_active(Bug::PromisedBeforeDurable)
 }
 
-/// A voter may fence when both its quarantine and its timer have run out.
+/// A voter may fence when both its wait after a restart (`quarantine`) and its promise (`timer`)
+/// have run out.
 pub(crate) fn r2_earliest_vote_time(quarantine: VoterTime, timer: Option<VoterTime>) -> VoterTime {
     timer.filter(|_| !is_active(Bug::VotesEarly)).map_or(quarantine, |t| t.max(quarantine))
 }
 
-/// A vote is on disk before it is sent.
+/// A fence vote must be on disk before it is sent, so that a restart cannot make the voter forget
+/// it.
 pub(crate) fn r2_vote_waits_for_disk() -> bool {
     !is_active(Bug::VoteSentBeforeDurable)
 }
@@ -51,24 +53,28 @@ pub(crate) fn r3_refuses_renewal(fenced: bool) -> bool {
     fenced && !is_active(Bug::PromiseAfterVote)
 }
 
-/// A voter writes its commit index with each vote.
+/// A voter writes its commit index with each fence vote, so that a restart cannot take it back to a
+/// registry from before the vote.
 pub(crate) fn r3_vote_records_commit() -> bool {
     !is_active(Bug::VoteWithoutRegistry)
 }
 
-/// An open session keeps a list of its tickets that were revoked by force.
+/// An open session remembers the grants that it lost to forced revokes, so that later renewals
+/// never extend them.
 pub(crate) fn r3_remember_revoked(list: &mut BTreeSet<(TicketId, Term)>, grant: (TicketId, Term)) {
     if !is_active(Bug::RevokeForgotten) {
         list.insert(grant);
     }
 }
 
-/// After a start, a voter fences nothing for the largest T that it ever promised.
+/// A restarted voter has forgotten its promises, so it fences nothing for the longest time that it
+/// has ever promised.
 pub(crate) fn r4_quarantine_end(started: VoterTime, max_promise: Duration) -> VoterTime {
     if is_active(Bug::NoQuarantine) { started } else { started + max_promise }
 }
 
-/// The store age in a message counts only if the sender still uses that store.
+/// The store counters in a message are recorded only if the message's member id belongs to the
+/// store that the sender uses now.
 pub(crate) fn r5b_is_current_store(configured: Option<StoreId>, presented: StoreId) -> bool {
     configured == Some(presented) || is_active(Bug::StaleStoreAgeCounts)
 }
@@ -83,22 +89,22 @@ pub(crate) fn r5b_drops_message(before_hello: bool) -> bool {
     before_hello && !is_active(Bug::AcceptedWithoutHello)
 }
 
-/// One confirmation of a store is enough if the boot marker agrees, or if T has passed.
-pub(crate) fn r5c_one_confirmation_is_enough(continued: bool, waited: bool) -> bool {
-    continued || waited || is_active(Bug::OlderStoreTakesPart)
+/// A restarted member normally needs all other voters to confirm its store. One is enough if the
+/// boot marker shows that no record is missing, or if the promise time T has passed.
+pub(crate) fn r5c_one_confirmation_is_enough(is_known_intact: bool, waited: bool) -> bool {
+    is_known_intact || waited || is_active(Bug::OlderStoreTakesPart)
 }
 
-/// A voter confirms a peer's store only if the store's age has not decreased.
+/// A voter confirms a peer's store only if the store's counters have not gone back.
 pub(crate) fn r5c_confirms_store(has_grown: bool) -> bool {
     has_grown || is_active(Bug::OlderStoreTakesPart)
 }
 
-/// A member that learns of a rollback of its store persists that fact.
+/// A member that learns that its store was rolled back writes this down, so that it stays out of
+/// service after a restart.
 pub(crate) fn r5d_records_rollback() -> bool {
     !is_active(Bug::RollbackForgotten)
 }
-
-// ----- the ledger ----------------------------------------------------------------------------
 
 /// A member starts an election only after it has won the PreVote.
 pub(crate) fn r7_may_campaign(won_pre_vote: bool) -> bool {
@@ -178,14 +184,14 @@ pub(crate) fn r11_has_uncommitted_change(last: ConfigIndex, commit: LogIndex) ->
     last.0 > commit.0 && !is_active(Bug::TwoChangesOpen)
 }
 
-/// A change of voters waits for T after the last one. `wait` is what is left of T.
+/// A change of voters must wait for the promise time T after the previous one. `wait` is the part
+/// of that time that is left.
 pub(crate) fn r11_is_change_too_soon(wait: Duration) -> bool {
     !wait.is_zero() && !is_active(Bug::VotersChangeAtOnce)
 }
 
-// ----- a holder ------------------------------------------------------------------------------
-
-/// A lease counts from when the renewal was sent.
+/// A lease counts from when the renewal was sent, because the voter's promise cannot have started
+/// earlier.
 pub(crate) fn r12_lease_start(sent_at: HolderTime, received_at: HolderTime) -> HolderTime {
     if is_active(Bug::CountedFromReceipt) { received_at } else { sent_at }
 }
@@ -198,12 +204,14 @@ pub(crate) fn r12_lease_deadline(
     if is_active(Bug::OneAnswerIsEnough) { leases.max() } else { majority }
 }
 
-/// The deadline does not advance while a response names a configuration that the holder lacks.
+/// If a voter has reported a newer configuration than the holder has, the holder does not know what
+/// a majority is. Its lease deadline must not advance until it has that configuration.
 pub(crate) fn r12_awaits_configuration(reported: ConfigIndex, local: ConfigIndex) -> bool {
     reported > local && !is_active(Bug::NewerVotersIgnored)
 }
 
-/// Up to its commit index, the holder's own ledger says which configurations exist.
+/// The holder stops waiting for a reported configuration once its own ledger is committed that far.
+/// If the configuration is not there by then, a new leader has overwritten it.
 pub(crate) fn r12_is_covered_by_local_commit(reported: ConfigIndex, commit: LogIndex) -> bool {
     reported.0 <= commit.0 && !is_active(Bug::OvertakenAwaited)
 }
@@ -223,7 +231,8 @@ pub(crate) fn r13_successor_commands(
         .chain(run.map(|term| HolderCommand::Run { ticket, term }))
 }
 
-/// The services begin to stop at `stop_at`, which is D − W − B.
+/// The services begin to stop at `stop_at`, which is the lease deadline minus the watchdog timeout
+/// and the stop budget (D − W − B).
 pub(crate) fn r14_must_stop(now: HolderTime, stop_at: HolderTime) -> bool {
     now >= stop_at && !is_active(Bug::RunsPastLease)
 }
@@ -238,7 +247,8 @@ pub(crate) fn r15_may_renew(can_stop: bool) -> bool {
     can_stop || is_active(Bug::RenewsWhileUnableToStop)
 }
 
-/// Another node shortens the time left by the error of both clocks.
+/// When another node of the site is told how much of the lease is left, it shortens that time by
+/// the worst drift of both nodes' clocks.
 pub(crate) fn r16_delegated_lease_time(remaining: Duration, rho_ppm: u32) -> Duration {
     if is_active(Bug::DelegatedUnscaled) {
         remaining
@@ -252,7 +262,8 @@ pub(crate) fn r17_may_release(stopped: bool) -> bool {
     stopped || is_active(Bug::ReleasedRunning)
 }
 
-/// Nothing runs under a term again once the holder has asked for its release.
+/// Once the holder has asked to release a ticket, it never runs the services under that term again,
+/// because the release may still be committed.
 pub(crate) fn r17_has_term_ended(release_requested: bool) -> bool {
     release_requested && !is_active(Bug::ReleasedRunsAgain)
 }
@@ -265,20 +276,19 @@ pub(crate) fn r18_run_command(ticket: TicketId, granted: Term) -> HolderCommand 
     }
 }
 
-/// A node answers for its site only until the time that its ring guarantees.
+/// At a site of many nodes, a node answers other members only before `until`. After that, another
+/// node may be acting for the site.
 pub(crate) fn r19_may_respond(now: HolderTime, until: Option<HolderTime>) -> bool {
     until.is_none_or(|until| now < until) || is_active(Bug::AnswersTwice)
 }
-
-// ----- authorization --- ----------------------------------------------------------------------
 
 /// A site may act only for its own sessions.
 pub(crate) fn r20_may_act_for(sender: &MemberName, owner: &MemberName) -> bool {
     sender == owner || is_active(Bug::SpeaksForOthers)
 }
 
-/// A member reports only the age of its own store.
-pub(crate) fn r20_may_report_store_age(sender: &MemberName, owner: &MemberName) -> bool {
+/// A member may report the counters of its own store only.
+pub(crate) fn r20_may_report_store_counters(sender: &MemberName, owner: &MemberName) -> bool {
     sender == owner || is_active(Bug::ReportsForeignStoreAge)
 }
 
@@ -287,7 +297,8 @@ pub(crate) fn r20_accepts_removed_sender() -> bool {
     is_active(Bug::RemovedSenderAccepted)
 }
 
-/// Only a member may say that another member's store or membership has ended.
+/// A peer's claim that this member was removed or its store rolled back counts only if that peer is
+/// a member itself.
 pub(crate) fn r20_may_reject_peer(is_member: bool) -> bool {
     is_member || is_active(Bug::RemovedMemberTrusted)
 }
@@ -317,7 +328,8 @@ pub(crate) fn r21_accepts_signature(valid: bool) -> bool {
     valid || is_active(Bug::AnySignatureCounts)
 }
 
-/// A signed opening counts once, because it names the signer's previous session.
+/// A signed request to open a session must name the signer's latest session, so it cannot be
+/// replayed.
 pub(crate) fn r21_opening_is_fresh(names_last_session: bool) -> bool {
     names_last_session || is_active(Bug::OpeningReplayed)
 }
@@ -342,12 +354,11 @@ pub(crate) fn r21_may_participate(key_is_own: bool) -> bool {
     key_is_own || is_active(Bug::WrongKeyIgnored)
 }
 
-/// A member accepts a snapshot only if it has all keys that the member knows.
+/// A member accepts a snapshot only if the snapshot contains all keys that the member already
+/// knows.
 pub(crate) fn r21_accepts_snapshot(keeps_keys: bool) -> bool {
     keeps_keys || is_active(Bug::SnapshotDropsKeys)
 }
-
-// ----- special cases -------------------------------------------------------------------------
 
 /// Each renewal response lists the tickets that it does not extend.
 pub(crate) fn forced_revoke_exclusions(
@@ -356,7 +367,8 @@ pub(crate) fn forced_revoke_exclusions(
     if is_active(Bug::ForcedRevokeNotNamed) { Vec::new() } else { revoking.into_iter().collect() }
 }
 
-/// The timer of a single ticket runs for T after the voter stopped extending that ticket.
+/// In a forced revoke, a voter may fence the ticket one full promise time after it stopped
+/// extending that ticket.
 pub(crate) fn forced_revoke_deadline(
     started_at: VoterTime,
     max_promise: Duration,
@@ -364,7 +376,8 @@ pub(crate) fn forced_revoke_deadline(
     (!is_active(Bug::ForcedRevokeAtOnce)).then(|| started_at + max_promise)
 }
 
-/// A new session counts as promised for T from its opening.
+/// A new session counts as promised from its opening, because it may inherit the running lease of
+/// the session that it supersedes.
 pub(crate) fn supersession_promise_deadline(
     opened: VoterTime,
     promise: Duration,
@@ -390,34 +403,34 @@ pub(crate) fn clock_audit_distrusts_local_clock<'a>(
     quorum::has_majority(voters, ahead) && !is_active(Bug::AuditBlind)
 }
 
-// ----- inequalities --------------------------------------------------------------------------
-
-/// H = T (1−ρ)/(1+ρ) − g.
-pub(crate) fn i1_holder_time(promise: Duration, timing: &Timing) -> Duration {
+/// Returns the part of a promise that the holder may rely on: the promise time, less the drift of
+/// both clocks and the slack. In docs/protocol.md, this is H = T (1−ρ)/(1+ρ) − g.
+pub(crate) fn i1_usable_lease(promise: Duration, timing: &Timing) -> Duration {
     let scaled =
         if is_active(Bug::HolderTimeUnscaled) { promise } else { timing.discount_drift(promise) };
     scaled.saturating_sub(timing.slack)
 }
 
-/// The time to stop the services or reset the machine fits into H.
+/// The time to stop the services and, failing that, reset the machine must fit into the usable
+/// lease H.
 pub(crate) fn i2_stop_fits(stop: Duration, holder_time: Duration) -> bool {
     stop <= holder_time || is_active(Bug::StopDoesNotFit)
 }
 
-/// The time of k lost renewals fits into H − W − B.
+/// The tolerated number of lost renewals must fit into `budget`, the part of the lease before the
+/// services begin to stop (H − W − B).
 pub(crate) fn i3_losses_fit(losses: Duration, budget: Duration) -> bool {
     losses <= budget || is_active(Bug::LossesDoNotFit)
 }
 
-/// An election and two round trips take less than T.
+/// An election and two round trips must take less than the promise time T, so that there is a
+/// leader when a dead site's promises end.
 pub(crate) fn i5_election_fits(timing: &Timing) -> bool {
     timing.election_timeout + 2 * timing.rtt_max < timing.promise
         || is_active(Bug::ElectionDoesNotFit)
 }
 
-// ----- data ----------------------------------------------------------------------------------
-
-/// The ledger has a ceiling before the store may write up to it.
+/// A new ceiling must be committed in the ledger before the primary may write up to it.
 pub(crate) fn d1_commit_before_raising_limit(
     commit: Option<CopyStep>,
     raises_limit: bool,
@@ -425,8 +438,9 @@ pub(crate) fn d1_commit_before_raising_limit(
     commit.filter(|_| !(raises_limit && is_active(Bug::LimitBeforeCeiling)))
 }
 
-/// A copy is promoted only if it loses no more than is allowed. An estimate never counts as zero.
-/// `recent`: the copy has all writes that are older than a `max-loss` in time.
+/// A copy is promoted only if it loses no more than `allowed`. An estimated loss never counts as
+/// zero. `recent` applies if `max-loss` is a duration, and means that the copy lacks no write older
+/// than that.
 pub(crate) fn d2_loss_is_allowed(loss: Loss, allowed: MaxLoss, recent: bool) -> bool {
     let within = match allowed {
         MaxLoss::Log(max) => max.count > 0 && loss.amount.count <= max.count,
@@ -441,7 +455,8 @@ pub(crate) fn d3_must_demote(decided: bool) -> bool {
     decided && !is_active(Bug::StrayPrimaryStays)
 }
 
-/// A planned move waits until the old primary has ended and the successor has reached that end.
+/// In a planned move, a copy is complete only if the old primary has stopped writing (`ended`) and
+/// the copy has reached that primary's final offset (`end`).
 pub(crate) fn d4_has_all_writes(ended: bool, offset: u64, end: u64) -> bool {
     (ended || is_active(Bug::MoveBeforeEnd)) && offset >= end
 }
@@ -465,7 +480,8 @@ pub(crate) fn d6_may_become_synchronous(offset: u64, barrier: u64) -> bool {
     offset >= barrier || is_active(Bug::JoinsWhileBehind)
 }
 
-/// A site's operation counts only if it follows the site's last one.
+/// An operation on a copy names the revision that it is based on, and counts only if that is still
+/// the current one. So a late report cannot undo a newer one.
 pub(crate) fn d6_is_current_revision(after: u64, revision: u64) -> bool {
     after == revision || is_active(Bug::LateReportCounts)
 }
@@ -487,7 +503,7 @@ mod tests {
     #[test]
     fn each_mutant_sits_in_a_function_that_is_named_after_its_rule() {
         let (code, _) = include_str!("rules.rs").split_once("#[cfg(test)]").unwrap();
-        // The simulator's disk breaks R6, because a core does no I/O.
+        // The mutant for R6 is in the simulator's disk instead, because this crate does no I/O.
         for bug in Bug::ALL.iter().filter(|bug| **bug != Bug::WriteErrorIgnored) {
             let prefix = bug.rule().to_lowercase().replace(' ', "_") + "_";
             let hook = format!("Bug::{bug:?}");

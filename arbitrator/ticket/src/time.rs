@@ -67,7 +67,8 @@ instant_type!(
 );
 
 impl VoterTime {
-    /// A reading that the clock audit ignores. The model uses it to leave the audit out.
+    /// A placeholder that the holder's check for clock drift ignores. The model checker uses it to
+    /// switch that check off.
     pub const UNKNOWN: Self = Self(0);
 }
 
@@ -86,7 +87,8 @@ pub struct ClockReadings {
     pub wall_ms: u64,
 }
 
-/// The next timer of a core on each clock. Either may expire first.
+/// When a state machine must next be ticked, on each of the two clocks. Either deadline may come
+/// first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WakeDeadlines {
     pub voter: Option<VoterTime>,

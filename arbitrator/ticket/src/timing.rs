@@ -12,16 +12,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::rules;
 
-/// Lease times of a cluster. All durations are real durations, whole microseconds.
+/// The lease times of a cluster, in whole microseconds. The letters on the fields are those of
+/// docs/protocol.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Timing {
     /// T: the duration of a promise, counted on the voter's clock from receipt of the renewal.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub promise: Duration,
-    /// W: time that the node guard needs for its last resort, within the holder's lease.
+    /// W: the time at the end of a lease that is reserved for the guard to kill the services or
+    /// reset the machine.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub watchdog: Duration,
-    /// B: time that dependents get to stop before the last resort.
+    /// B: the time that a ticket's services get to stop before the guard applies its last resort.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub stop_budget: Duration,
     /// P: how often a session renews.
@@ -30,10 +32,11 @@ pub struct Timing {
     /// ρ in parts per million: the most by which any clock runs faster or slower than real time.
     #[serde(deserialize_with = "crate::bounded::ppm")]
     pub rho_ppm: u32,
-    /// g: granularity of timers and slack of the holder.
+    /// g: a safety margin for the granularity of timers, which the holder subtracts from its lease.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub slack: Duration,
-    /// The scheduling latency that I2 allows a woken process at the end of the stop budget.
+    /// The scheduling delay that inequality I2 allows for a process that wakes at the end of the
+    /// stop budget.
     #[serde(deserialize_with = "crate::bounded::duration")]
     pub wake_up_latency: Duration,
     /// Longest round trip between a site and a voter that still counts as working.
@@ -54,7 +57,8 @@ pub struct Timing {
      {right_value}; {hint}"
 )]
 pub struct TimingViolation {
-    /// "I1" to "I5", or the bound of a single value.
+    /// The inequality's number in docs/protocol.md, such as "I2", or "bound" if a single value is
+    /// out of range.
     pub rule: String,
     pub purpose: String,
     pub left_formula: String,
@@ -71,13 +75,13 @@ pub struct TimingViolation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Profile {
-    /// T = 1 s: metropolitan networks, 1 to 5 ms.
+    /// A promise time of 1 s, for metropolitan networks with round trips of 1 to 5 ms.
     MetroFast,
-    /// T = 6 s: one campus, ordinary hosts.
+    /// A promise time of 6 s, for ordinary hosts on one campus.
     Lan,
-    /// T = 20 s: wide area, 20 to 200 ms.
+    /// A promise time of 20 s, for wide-area networks with round trips of 20 to 200 ms.
     Wan,
-    /// T = 60 s: virtual machines that may be paused, or unreliable links.
+    /// A promise time of 60 s, for virtual machines that may be paused, or unreliable links.
     Cautious,
 }
 
@@ -96,8 +100,8 @@ impl Profile {
         }
     }
 
-    /// The lease times of this profile. All profiles divide T alike: at most a sixth for the last
-    /// resort, a third for stopping, and the rest for the blip budget.
+    /// All profiles divide the promise time alike: at most a sixth for the watchdog, 33 to 42 % for
+    /// stopping the services, and the rest for riding out lost renewals.
     pub fn timing(self) -> Timing {
         let ms = Duration::from_millis;
         let base = |promise, watchdog, stop_budget, renew_interval, rtt_max, election| Timing {
@@ -141,24 +145,29 @@ pub fn format_exact_duration(d: Duration) -> String {
 const MILLION: u128 = 1_000_000;
 
 impl Timing {
-    /// The upper bound on T, which is also the length of the quarantine after each restart.
+    /// The promise time is limited because a voter must wait that long after each restart before it
+    /// may fence (R4).
     pub const MAX_PROMISE: Duration = Duration::from_mins(10);
-    /// Smallest g (I1): timer granularity of a busy host, measured 4 to 15 ms.
+    /// The lower bound on `slack` (I1). It covers the timer granularity of a busy host, which was
+    /// measured at 4 to 15 ms.
     pub const MIN_SLACK: Duration = Duration::from_millis(20);
-    /// Greatest ρ: a clock worse than 10 % is broken.
+    /// A clock whose rate is wrong by more than 10 % counts as broken.
     pub const MAX_RHO_PPM: u32 = 100_000;
 
-    /// H for a promise of this length: the bound of I1, rounded down to the microsecond.
+    /// Like `usable_lease`, but for a promise of the given length instead of the configured one
+    /// (I1).
     pub fn usable_lease_for(&self, promise: Duration) -> Duration {
-        rules::i1_holder_time(promise, self)
+        rules::i1_usable_lease(promise, self)
     }
 
-    /// H: how long after *sending* a renewal the holder may rely on its answer.
+    /// Returns how long after *sending* a renewal the holder may rely on the voter's promise (H in
+    /// docs/protocol.md).
     pub fn usable_lease(&self) -> Duration {
         self.usable_lease_for(self.promise)
     }
 
-    /// A duration measured on one clock, made safe for another: × (1−ρ)/(1+ρ) (R16, I1).
+    /// Shortens a duration that runs on another machine's clock, so that it ends here first even at
+    /// the worst drift. The factor is (1−ρ)/(1+ρ), where ρ is the drift bound (R16, I1).
     pub fn discount_drift(&self, d: Duration) -> Duration {
         Self::discount_drift_ppm(self.rho_ppm, d)
     }
@@ -169,15 +178,17 @@ impl Timing {
         Duration::from_micros(us as u64)
     }
 
-    /// W stretched for a watchdog whose clock is slow: W (1+ρ), rounded up.
+    /// Returns the watchdog timeout, lengthened by the drift bound because the watchdog's clock may
+    /// be slow. Rounds up to the microsecond.
     pub fn watchdog_with_drift(&self) -> Duration {
         let us =
             (self.watchdog.as_micros() * (MILLION + u128::from(self.rho_ppm))).div_ceil(MILLION);
         Duration::from_micros(us as u64)
     }
 
-    /// How long a network outage may last without affecting a ticket with this `stop_budget`. It is
-    /// the right side of I3, less one renewal period for the worst phase.
+    /// Returns how long a network outage may last without stopping a ticket with this
+    /// `stop_budget`. It assumes the worst case: the outage begins just before a renewal, and the
+    /// next successful renewal takes the longest round trip.
     pub fn max_tolerated_outage(&self, stop_budget: Duration) -> Duration {
         self.usable_lease()
             .saturating_sub(self.watchdog)
@@ -186,8 +197,8 @@ impl Timing {
             .saturating_sub(self.rtt_max)
     }
 
-    /// Worst-case time from a crash to the grant elsewhere: T + 2 RTT + 2 fsync (φ = 0), with
-    /// `rtt` and `fsync` as measured.
+    /// Returns the time from a crash to the grant at another site, if the crash directly follows a
+    /// renewal. The fence votes and the ledger entry each add one round trip and one fsync.
     pub fn worst_case_takeover(&self, rtt: Duration, fsync: Duration) -> Duration {
         self.promise + 2 * rtt + 2 * fsync
     }
@@ -349,7 +360,8 @@ mod tests {
 
     #[test]
     fn lease_ends_before_promise_at_worst_clock_drift() {
-        // Holder's clock slow by ρ (it measures less than passes), voter's fast by ρ.
+        // In the worst case, the holder's clock is slow and the voter's clock is fast, each by the
+        // drift bound.
         for p in Profile::ALL {
             let t = p.timing();
             let rho = f64::from(t.rho_ppm) / 1e6;

@@ -24,8 +24,8 @@ const MEAN_SCHEDULE_LEN: usize = 400;
 
 /// Indexes are taken modulo the number of nodes or messages, so every value is valid.
 #[derive(Clone, Debug)]
-enum Action {
-    Advance(u64),
+enum ScheduleAction {
+    AdvanceClockMs(u64),
     Deliver {
         index: usize,
         count: usize,
@@ -52,10 +52,11 @@ enum Action {
     Reconfigure(ConfigChange, usize),
     Compact(usize),
     Checkpoint(usize),
-    /// Discards the log's tail, so that lagging followers need a snapshot.
+    /// The restart discards the entries that compaction retains, so lagging followers then need a
+    /// snapshot.
     CompactAndRestart(usize),
     /// Runs for this many milliseconds without new faults. Existing faults persist.
-    Run(u64),
+    RunForMs(u64),
     Partition(u32),
     CutOneWay(usize, usize),
     Heal,
@@ -66,41 +67,44 @@ enum Action {
 enum ConfigChange {
     AddVoter,
     AddLearner,
-    Promote,
-    Remove,
-    Digest,
+    PromoteLearner,
+    RemoveVoter,
+    ChangeDigest,
 }
 
-fn action_strategy() -> impl Strategy<Value = Action> {
+fn action_strategy() -> impl Strategy<Value = ScheduleAction> {
     let node_override = || prop_oneof![4 => Just(None), 1 => (0usize..8).prop_map(Some)];
     let change = prop_oneof![
         1 => Just(ConfigChange::AddVoter),
         1 => Just(ConfigChange::AddLearner),
-        2 => Just(ConfigChange::Promote),
-        2 => Just(ConfigChange::Remove),
-        1 => Just(ConfigChange::Digest)
+        2 => Just(ConfigChange::PromoteLearner),
+        2 => Just(ConfigChange::RemoveVoter),
+        1 => Just(ConfigChange::ChangeDigest)
     ];
     prop_oneof![
-        20 => (1u64..60).prop_map(Action::Advance),
-        30 => (any::<usize>(), 1usize..12).prop_map(|(index, count)| Action::Deliver { index, count }),
-        8 => Just(Action::DeliverAll),
-        4 => any::<usize>().prop_map(Action::Drop),
-        3 => any::<usize>().prop_map(Action::Duplicate),
-        12 => (0usize..8, 1usize..4).prop_map(|(node, records)| Action::Sync { node, records }),
-        10 => Just(Action::SyncAll),
-        2 => (0usize..8, 0usize..4).prop_map(|(node, keep)| Action::Crash { node, keep }),
-        3 => (0usize..8).prop_map(Action::Start),
-        8 => node_override().prop_map(|node_override| Action::Propose { node_override }),
-        4 => node_override().prop_map(|node_override| Action::Read { node_override }),
-        4 => (change, 0usize..8).prop_map(|(kind, voter_index)| Action::Reconfigure(kind, voter_index)),
-        2 => (0usize..8).prop_map(Action::Compact),
-        1 => (0usize..8).prop_map(Action::Checkpoint),
-        2 => (0usize..8).prop_map(Action::CompactAndRestart),
-        8 => (5u64..250).prop_map(Action::Run),
-        1 => any::<u32>().prop_map(Action::Partition),
-        1 => (0usize..8, 0usize..8).prop_map(|(a, b)| Action::CutOneWay(a, b)),
-        3 => Just(Action::Heal),
-        1 => (0usize..8).prop_map(Action::TransferLeadership),
+        20 => (1u64..60).prop_map(ScheduleAction::AdvanceClockMs),
+        30 => (any::<usize>(), 1usize..12)
+            .prop_map(|(index, count)| ScheduleAction::Deliver { index, count }),
+        8 => Just(ScheduleAction::DeliverAll),
+        4 => any::<usize>().prop_map(ScheduleAction::Drop),
+        3 => any::<usize>().prop_map(ScheduleAction::Duplicate),
+        12 => (0usize..8, 1usize..4)
+            .prop_map(|(node, records)| ScheduleAction::Sync { node, records }),
+        10 => Just(ScheduleAction::SyncAll),
+        2 => (0usize..8, 0usize..4).prop_map(|(node, keep)| ScheduleAction::Crash { node, keep }),
+        3 => (0usize..8).prop_map(ScheduleAction::Start),
+        8 => node_override().prop_map(|node_override| ScheduleAction::Propose { node_override }),
+        4 => node_override().prop_map(|node_override| ScheduleAction::Read { node_override }),
+        4 => (change, 0usize..8)
+            .prop_map(|(kind, voter_index)| ScheduleAction::Reconfigure(kind, voter_index)),
+        2 => (0usize..8).prop_map(ScheduleAction::Compact),
+        1 => (0usize..8).prop_map(ScheduleAction::Checkpoint),
+        2 => (0usize..8).prop_map(ScheduleAction::CompactAndRestart),
+        8 => (5u64..250).prop_map(ScheduleAction::RunForMs),
+        1 => any::<u32>().prop_map(ScheduleAction::Partition),
+        1 => (0usize..8, 0usize..8).prop_map(|(a, b)| ScheduleAction::CutOneWay(a, b)),
+        3 => Just(ScheduleAction::Heal),
+        1 => (0usize..8).prop_map(ScheduleAction::TransferLeadership),
     ]
 }
 
@@ -129,94 +133,94 @@ fn apply_config_change(change: ConfigChange, voter_index: usize, next: &mut Conf
             next.learners.insert(id, member_info(id));
             next.next_member_id = MemberId(id.0 + 1);
         }
-        ConfigChange::Promote => next.voters.extend(next.learners.pop_first()),
-        ConfigChange::Remove => {
+        ConfigChange::PromoteLearner => next.voters.extend(next.learners.pop_first()),
+        ConfigChange::RemoveVoter => {
             let id = next.voters.keys().nth(voter_index % next.voters.len()).copied();
             next.voters.retain(|v, _| Some(*v) != id);
         }
-        ConfigChange::AddVoter | ConfigChange::AddLearner | ConfigChange::Digest => {
+        ConfigChange::AddVoter | ConfigChange::AddLearner | ConfigChange::ChangeDigest => {
             next.digest[0] = next.digest[0].wrapping_add(1);
         }
     }
 }
 
-fn apply_action(cluster: &mut Cluster, action: &Action, step: usize) {
+fn apply_action(cluster: &mut Cluster, action: &ScheduleAction, step: usize) {
     match *action {
-        Action::Advance(ms) => cluster.advance(Duration::from_millis(ms)),
-        Action::Deliver { index, count: n } => {
+        ScheduleAction::AdvanceClockMs(ms) => cluster.advance(Duration::from_millis(ms)),
+        ScheduleAction::Deliver { index, count: n } => {
             for _ in 0..n.min(cluster.in_flight.len()) {
                 let index = index % cluster.in_flight.len();
                 count_event("reordered", usize::from(index > 0));
                 cluster.deliver(index);
             }
         }
-        Action::DeliverAll => (0..cluster.in_flight.len()).for_each(|_| cluster.deliver(0)),
-        Action::Drop(index) if !cluster.in_flight.is_empty() => {
+        ScheduleAction::DeliverAll => (0..cluster.in_flight.len()).for_each(|_| cluster.deliver(0)),
+        ScheduleAction::Drop(index) if !cluster.in_flight.is_empty() => {
             cluster.in_flight.remove(index % cluster.in_flight.len());
             count_event("dropped", 1);
         }
-        Action::Duplicate(index) if !cluster.in_flight.is_empty() => {
+        ScheduleAction::Duplicate(index) if !cluster.in_flight.is_empty() => {
             let envelope = cluster.in_flight[index % cluster.in_flight.len()].clone();
             cluster.in_flight.push(envelope);
             count_event("doubled", 1);
         }
-        Action::Drop(_) | Action::Duplicate(_) => {}
-        Action::Sync { node, records } => cluster.sync(pick_member(cluster, node), records),
-        Action::SyncAll => cluster.sync_all(),
-        Action::Crash { node, keep } => {
+        ScheduleAction::Drop(_) | ScheduleAction::Duplicate(_) => {}
+        ScheduleAction::Sync { node, records } => cluster.sync(pick_member(cluster, node), records),
+        ScheduleAction::SyncAll => cluster.sync_all(),
+        ScheduleAction::Crash { node, keep } => {
             let id = pick_member(cluster, node);
             count_event("crashed", usize::from(cluster.is_up(id)));
             cluster.crash(id, keep);
         }
-        Action::Start(node) => cluster.start(pick_member(cluster, node)),
-        Action::Propose { node_override } => {
+        ScheduleAction::Start(node) => cluster.start(pick_member(cluster, node)),
+        ScheduleAction::Propose { node_override } => {
             let id = node_override.map(|n| pick_member(cluster, n)).or(cluster.leader());
             let accepted = id.and_then(|id| cluster.propose(id)).is_some();
             count_event("proposed", usize::from(accepted));
         }
-        Action::Read { node_override } => {
+        ScheduleAction::Read { node_override } => {
             let id = node_override.map(|n| pick_member(cluster, n)).or(cluster.leader());
             let started = id.is_some_and(|id| cluster.start_read(id, step as u64));
             count_event("reads asked", usize::from(started));
         }
-        Action::Reconfigure(change, voter_index) => {
+        ScheduleAction::Reconfigure(change, voter_index) => {
             if let Some(id) = cluster.leader() {
                 let accepted = cluster
                     .propose_configuration(id, |next| {
-                        apply_config_change(change, voter_index, next)
+                        apply_config_change(change, voter_index, next);
                     })
                     .is_ok();
                 let label = match change {
                     ConfigChange::AddVoter => "voter added",
                     ConfigChange::AddLearner => "learner added",
-                    ConfigChange::Promote => "learner promoted",
-                    ConfigChange::Remove => "voter removed",
-                    ConfigChange::Digest => "other change",
+                    ConfigChange::PromoteLearner => "learner promoted",
+                    ConfigChange::RemoveVoter => "voter removed",
+                    ConfigChange::ChangeDigest => "other change",
                 };
                 count_event(label, usize::from(accepted));
             }
         }
-        Action::Compact(node) => cluster.compact(pick_member(cluster, node)),
-        Action::Checkpoint(node) => cluster.checkpoint(pick_member(cluster, node)),
-        Action::CompactAndRestart(node) => {
+        ScheduleAction::Compact(node) => cluster.compact(pick_member(cluster, node)),
+        ScheduleAction::Checkpoint(node) => cluster.checkpoint(pick_member(cluster, node)),
+        ScheduleAction::CompactAndRestart(node) => {
             let id = pick_member(cluster, node);
             cluster.compact(id);
             cluster.checkpoint(id);
             cluster.crash(id, 0);
             cluster.start(id);
         }
-        Action::Run(ms) => cluster.run_for(Duration::from_millis(ms)),
-        Action::Partition(mask) => {
+        ScheduleAction::RunForMs(ms) => cluster.run_for(Duration::from_millis(ms)),
+        ScheduleAction::Partition(mask) => {
             let (a, b) =
                 cluster.member_ids().into_iter().partition::<Vec<_>, _>(|m| mask >> m.0 & 1 == 1);
             cluster.partition(&a, &b);
             count_event("cut", 1);
         }
-        Action::CutOneWay(a, b) => {
-            cluster.cut_one_way(pick_member(cluster, a), pick_member(cluster, b))
+        ScheduleAction::CutOneWay(a, b) => {
+            cluster.cut_one_way(pick_member(cluster, a), pick_member(cluster, b));
         }
-        Action::Heal => cluster.heal(),
-        Action::TransferLeadership(node) => {
+        ScheduleAction::Heal => cluster.heal(),
+        ScheduleAction::TransferLeadership(node) => {
             let to = pick_member(cluster, node);
             if let Some(id) = cluster.leader() {
                 cluster.with_ledger(id, |l, now| l.transfer_leadership(now, to));
@@ -236,7 +240,8 @@ fn heal_and_assert_progress(cluster: &mut Cluster) {
         cluster.run_for(Duration::from_millis(20));
         let Some(leader) = cluster.leader() else { continue };
         let goal = match goal {
-            // A proposal may be lost when the leader changes.
+            // Propose again if the leader's log is too short, because a change of leader may lose
+            // the proposal.
             Some(goal) if cluster.ledger(leader).last_index() >= goal => goal,
             _ => match cluster.propose(leader) {
                 Some(index) => *goal.insert(index),
@@ -267,12 +272,12 @@ fn heal_and_assert_progress(cluster: &mut Cluster) {
     );
 }
 
-fn run_schedule(cluster: &mut Cluster, warm: bool, acts: &[Action]) {
-    if warm {
+fn run_schedule(cluster: &mut Cluster, elect_leader_first: bool, actions: &[ScheduleAction]) {
+    if elect_leader_first {
         cluster.run_for(ELECTION_TIMEOUT_RANGE.1 * 10);
         assert!(cluster.leader().is_some(), "a cluster without faults founds itself");
     }
-    for (step, action) in acts.iter().enumerate() {
+    for (step, action) in actions.iter().enumerate() {
         apply_action(cluster, action, step);
         cluster.trace.clear();
     }
@@ -288,7 +293,7 @@ fn case_count() -> u32 {
     std::env::var("PROPTEST_CASES").ok().and_then(|n| n.parse().ok()).unwrap_or(300)
 }
 
-fn schedule_strategy() -> impl Strategy<Value = (u32, u64, bool, Vec<Action>)> {
+fn schedule_strategy() -> impl Strategy<Value = (u32, u64, bool, Vec<ScheduleAction>)> {
     let acts = prop::collection::vec(action_strategy(), 0..=2 * MEAN_SCHEDULE_LEN);
     (3u32..=5, any::<u64>(), prop::bool::weighted(0.8), acts)
 }

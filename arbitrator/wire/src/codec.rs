@@ -15,9 +15,10 @@ use tierce_ticket::ledger::LedgerMessage;
 use tierce_ticket::limits;
 use tierce_ticket::message::{Envelope, Message, RenewVerdict};
 
-/// The version of the format. The ALPN of members ends with the same number.
+/// The version of the wire format. It must match the number in the ALPN name `tierce/1`, which
+/// members use to connect.
 pub const VERSION: u8 = 1;
-/// Largest encoded message: the link's largest frame.
+/// Equals the largest frame that `tierce-link` carries.
 pub const MAX_MESSAGE_BYTES: usize = 4 * 1024 * 1024;
 
 /// The part of a member that a frame is for.
@@ -109,7 +110,8 @@ pub fn decode(bytes: &[u8]) -> Result<DecodedMessage, WireError> {
     Ok(DecodedMessage { hlc: u64::from_le_bytes(hlc), envelope })
 }
 
-/// Checks the bounds that the types do not enforce. The meaning is checked where it is used.
+/// Checks the size limits that deserialization does not enforce. Whether the message makes sense is
+/// left to its handler.
 fn check_bounds(envelope: &Envelope) -> Result<(), WireError> {
     let ensure = |ok: bool, subject| if ok { Ok(()) } else { Err(WireError::OutOfBounds(subject)) };
     match &envelope.message {

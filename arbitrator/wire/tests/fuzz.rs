@@ -14,8 +14,8 @@ use tierce_ticket::ledger::{AppendEntries, LedgerMessage, ReadRound};
 use tierce_ticket::message::{Envelope, Hello, Message, Readiness, TicketReadiness};
 use tierce_wire::{MAX_MESSAGE_BYTES, decode, encode};
 
-/// The decoder's memory allowance. A one-letter name takes two bytes on the wire, but two reference
-/// counts, a pointer and a slot in a growing list in memory.
+/// This factor is large because a one-letter name takes only two bytes on the wire. In memory it
+/// needs two reference counts, a pointer and a slot in a growing list.
 const MAX_MEMORY_PER_INPUT_BYTE: usize = 64;
 const MEMORY_OVERHEAD_BYTES: usize = 64 << 10;
 

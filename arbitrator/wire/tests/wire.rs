@@ -1,4 +1,5 @@
-//! The format: golden bytes that must not change; hostile input is in `fuzz.rs`.
+//! Tests the wire format against golden bytes, and the decoder's errors. `fuzz.rs` tests arbitrary
+//! input.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ fn to_hex(bytes: &[u8]) -> String {
     })
 }
 
-/// These bytes are the format. If this test fails, the change needs a new version.
+/// If this test fails, the wire format has changed and `VERSION` must be raised.
 #[test]
 fn encoding_matches_golden_bytes() {
     let renew = wrap_in_envelope(Message::Renew(RenewRequest {

@@ -1,4 +1,5 @@
-//! A complete update in one call, for callers without a connection: one-shot agents, and tests.
+//! Performs a complete update in one call, for one-shot agents and tests, which keep no connection
+//! open.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -34,8 +35,8 @@ pub struct FencedUpdate {
 }
 
 impl Nonce {
-    /// A fresh random nonce from the kernel. A library's generator takes a few hundred milliseconds
-    /// to start, and a failover would have to wait for that.
+    /// Reads a fresh nonce directly from the kernel. A library's random generator can take a few
+    /// hundred milliseconds to initialize, which would delay a failover.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! The errors of a fenced update, grouped by what the caller has to do next.
+//! The errors of a fenced update, each with its effect and a remedy for the operator.
 
 use std::net::SocketAddr;
 
@@ -37,7 +37,8 @@ pub enum DnsError {
         term: DnsTerm,
         site: SiteName,
     },
-    /// The same term was written by another site. A term has one holder, so this is an alarm.
+    /// Another site has written the same term. Each term has only one holder, so this must never
+    /// happen.
     TermConflict {
         term: DnsTerm,
         /// The site that wrote the term first.
@@ -45,7 +46,7 @@ pub enum DnsError {
     },
     /// The TXT data at the fence name is not a valid version 1 fence record.
     FenceUnreadable {
-        /// Owner name of the record.
+        /// The DNS name of the fence record.
         name: String,
         reason: String,
     },
@@ -275,9 +276,9 @@ pub enum TsigFault {
     UnknownKey,
     /// BADSIG: the key's secret differs.
     WrongSecret,
-    /// BADTIME: the clocks differ by more than the fudge.
+    /// BADTIME: the clocks differ by more than the signature's tolerance (the TSIG "fudge").
     ClockSkew,
-    /// A refusal without a reason, as PowerDNS gives it.
+    /// The server refused the signature without a TSIG error code, as PowerDNS does.
     Unspecified,
     /// Any other TSIG error code.
     Other,

@@ -75,7 +75,7 @@ impl FromStr for SiteName {
     }
 }
 
-/// 128 random bits, fresh for every update (not for every attempt of it).
+/// 128 random bits that identify one update. Retries of that update reuse the nonce.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Nonce(pub [u8; 16]);
 
@@ -169,7 +169,7 @@ fn parse_nonce(text: &str) -> Result<Nonce, FenceError> {
     Ok(Nonce(nonce))
 }
 
-/// The owner name of a name's fence: `_ticket.<name>`.
+/// Returns `_ticket.<name>`, the DNS name under which the fence record of `name` is stored.
 ///
 /// # Errors
 ///
@@ -200,8 +200,8 @@ pub(crate) enum SwapOutcome {
     ResponseLost,
 }
 
-/// A newer term wins. Within a term, the first site wins. That site may write again, because an
-/// agent that has restarted does not know its old nonce.
+/// A newer term wins. Within a term, the first site wins. That site may write again with a new
+/// nonce, because an agent that has restarted does not know its old one.
 pub fn decide_write(current: Option<&FenceRecord>, proposed: &FenceRecord) -> WriteDecision {
     let Some(current) = current else { return WriteDecision::Write };
     match current.term.cmp(&proposed.term) {

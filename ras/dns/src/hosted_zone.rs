@@ -14,7 +14,8 @@ pub struct HostedZone {
     pub id: String,
     /// The API: `https://HOST` or `https://HOST:PORT`.
     pub endpoint: String,
-    /// The region in signatures. It depends on the endpoint, not on the site.
+    /// The AWS region that requests are signed for. The endpoint determines it, wherever the site
+    /// is.
     pub region: String,
     /// The certificate authorities to trust. `None` means those of the system.
     pub ca_file: Option<PathBuf>,
@@ -24,7 +25,8 @@ pub struct HostedZone {
 #[derive(Debug, Clone)]
 pub enum Credentials {
     Key(AccessKey),
-    /// The role of this EC2 instance, from the metadata service (version 2) at this URL.
+    /// Uses the key of this EC2 instance's IAM role. Holds the URL of the metadata service (IMDSv2)
+    /// that provides the key.
     InstanceRole(String),
 }
 
@@ -52,7 +54,8 @@ impl HostedZone {
         self.endpoint.strip_prefix("https://").unwrap_or_default()
     }
 
-    /// Validated values need no escaping in a URL or in XML.
+    /// Checks the zone's settings and the DNS `name`. Values that pass need no escaping in a URL or
+    /// in XML.
     pub(crate) fn validate(&self, name: &str) -> Result<(), DnsError> {
         let defaults = Self::new("");
         let reason = if !is_alphanumeric_or(&self.id, "") {

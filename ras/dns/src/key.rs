@@ -1,4 +1,4 @@
-//! TSIG keys (RFC 8945). Only hmac-sha256 is supported, which every common primary has.
+//! TSIG keys (RFC 8945). The only algorithm is hmac-sha256, which all common name servers support.
 
 use std::fmt;
 
@@ -26,7 +26,8 @@ impl TsigKey {
             .map_err(|_| DnsError::InvalidInput { reason: format!("{name} is not a key name") })?;
         name.set_fqdn(true);
         if secret.len() < 16 {
-            // RFC 8945 section 7 wants at least as many bits as the MAC; 128 is the floor here.
+            // RFC 8945 recommends a secret as long as the hash output (256 bits). Shorter ones are
+            // tolerated down to 128 bits.
             return Err(DnsError::InvalidInput { reason: format!("key {name} is under 128 bits") });
         }
         let signer = TSigner::new(

@@ -1,8 +1,9 @@
-//! Key files in BIND's format, as `tsig-keygen` writes them and `nsupdate -k` reads them:
-//! `key "site." { algorithm hmac-sha256; secret "…"; };`. All three comment styles are allowed.
+//! Key files in BIND's format, as `tsig-keygen` writes them and `nsupdate -k` reads them: `key
+//! "site." { algorithm hmac-sha256; secret "…"; };`. Comments in shell, C and C++ style are
+//! allowed.
 //!
-//! Anybody who can read the file can move the service. So a file is refused if anybody but its
-//! owner can read it.
+//! Anybody who has the key can redirect the service's name. So a key file is refused if anybody but
+//! its owner can read it.
 
 use std::fs::File;
 use std::io::Read as _;

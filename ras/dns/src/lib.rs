@@ -1,4 +1,5 @@
-//! DNS switch-over: the holder of a ticket writes its addresses under a name, and only it can.
+//! DNS switch-over: points a name at the addresses of the ticket's holder, and locks out earlier
+//! holders.
 //!
 //! Other agents that set a DNS record after a failover share a flaw: the record does not say who
 //! wrote it. So a site that was cut off, paused or just slow can overwrite the new holder's address
@@ -9,9 +10,11 @@
 //! prerequisite, and the new fence record and addresses as its change. So the server refuses a
 //! stale update, whatever the writer believes.
 //!
-//! - [`fence`] (core): the text of the fence record, and the rule that the newer term wins.
-//! - [`update`]: [`PreparedUpdate`] reads, decides, does a compare-and-set, and reads back if in
-//!   doubt. Only the last round trip happens after the grant. [`client`] does the same in one call.
+//! - [`fence`]: the text of the fence record, and the rule that the newer term wins. It does no
+//!   I/O.
+//! - [`update`]: [`PreparedUpdate`] reads the fence record, does a compare-and-set, and reads back
+//!   if the response is lost. The first read can happen before the grant, which leaves one round
+//!   trip for the failover. [`client`] does all of it in one call.
 //! - [`Primary`]: the compare-and-set goes to a name server, or to the API of Route 53.
 //! - [`propagation`]: what each name server serves after an update, and when clients follow.
 //! - [`mod@preflight`]: tests all of this before a failover needs it.

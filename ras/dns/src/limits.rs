@@ -11,17 +11,18 @@ pub const MAX_UDP_RESPONSE_BYTES: u16 = 1_232;
 /// The receive buffer for UDP. It fits any datagram, so nothing is silently truncated.
 pub const UDP_BUFFER_BYTES: usize = 65_535;
 
-/// The longest wait for one TCP exchange of an update. After that, we read back to see what
-/// happened. It must be well below the callers' deadlines (seconds), and above the time of a slow
-/// journal write.
+/// The longest wait for one TCP exchange. If an update times out, the fence record is read back to
+/// learn its outcome. The timeout must leave time for that within the caller's deadline, yet exceed
+/// a slow journal write at the name server.
 pub const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The attempts of one update. Each lost race means that another writer has won, so four racing
-/// sites lose at most three times each. The rest is for lost answers.
+/// Each lost race means that another writer has succeeded, so each of four racing sites loses at
+/// most three times. The remaining attempts allow for lost responses.
 pub const MAX_UPDATE_ATTEMPTS: u8 = 12;
 
-/// The first pause before we retry a server that vanished during our update. It doubles up to
-/// [`MAX_READ_BACK_DELAY`]. A killed BIND is back after half a second or more.
+/// The first pause between attempts to read back an update whose response was lost. It doubles up
+/// to [`MAX_READ_BACK_DELAY`], because the server may be restarting, which takes BIND half a second
+/// or more.
 pub const INITIAL_READ_BACK_DELAY: Duration = Duration::from_millis(50);
 
 pub const MAX_READ_BACK_DELAY: Duration = Duration::from_secs(1);
@@ -44,8 +45,8 @@ pub const MAX_KEY_FILE_BYTES: u64 = 16 * 1024;
 /// A tenth of `TSIG_FUDGE_SECS`, so that the preflight warns long before updates fail.
 pub const CLOCK_SKEW_WARN_SECS: u64 = 30;
 
-/// The preflight warns of a longer TTL, in seconds. Above this, the record delays clients more than
-/// their own caches do. Browsers keep addresses for about a minute.
+/// The preflight warns if the TTL is longer than this. Browsers cache addresses for about a minute
+/// anyway, so only a longer TTL delays them further.
 pub const TTL_WARN_SECS: u32 = 60;
 
 /// Addresses in one update; more than a few under a failover name is a mistake in configuration.
@@ -72,21 +73,26 @@ pub const API_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest wait for one request to EC2's metadata service, which runs on the same host.
 pub const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Must stay below five minutes: EC2 rotates a role's key that long before it expires.
+/// How long an access key is reused. This must stay below five minutes, because EC2 may hand out an
+/// instance role's key until five minutes before it expires.
 pub const API_CREDENTIALS_TTL: Duration = Duration::from_mins(1);
 
-/// Route 53 accepts five requests per second from an account.
+/// The first backoff after throttling. It is a fifth of a second, because Route 53 accepts five
+/// requests per second from an account.
 pub const INITIAL_THROTTLE_DELAY: Duration = Duration::from_millis(200);
 
 pub const MAX_THROTTLE_DELAY: Duration = Duration::from_secs(2);
 
-/// The page size of a listing. Route 53 has fewer record types, so all simple sets of a name fit.
+/// The page size when listing record sets. Without routing policies, a name has one set per record
+/// type. Route 53 supports fewer types than this, so one page holds all sets of a name.
 pub const MAX_API_RECORD_SETS: usize = 20;
 
-/// Large, because a listing also contains the records of the names that follow.
+/// The limit is large, because a Route 53 listing continues past the requested name into the
+/// records of other names.
 pub const MAX_API_RESPONSE_BYTES: u64 = 2 * 1024 * 1024;
 
-/// A listing has six levels, and each empty element counts as one more.
+/// A Route 53 listing nests only six levels deep. The margin is needed because the depth check
+/// counts each self-closing element as a level that is never closed.
 pub const MAX_API_XML_DEPTH: usize = 48;
 
 pub const MAX_API_ERROR_CHARS: usize = 400;

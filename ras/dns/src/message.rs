@@ -29,7 +29,8 @@ pub(crate) async fn send_query(
     let mut request = Message::query();
     request.add_query(Query::query(name.clone(), record_type));
     match stream.exchange(request, deadline).await {
-        // An unsigned refusal has no data that could be forged.
+        // Accepting a refusal without a signature is safe, because it carries no records that could
+        // be forged.
         Err(ExchangeError::Failed(DnsError::Refused { code, .. })) => {
             Ok(Message::error_msg(0, OpCode::Query, code))
         }
@@ -37,7 +38,8 @@ pub(crate) async fn send_query(
     }
 }
 
-/// Reads the fence record from an authoritative server. A cache may say "absent" for too long.
+/// Requires an authoritative response, because a resolver's cache may report the fence record as
+/// absent after it has been written.
 pub(crate) async fn read_fence(
     stream: &mut DnsConnection,
     names: &UpdateNames,
@@ -113,7 +115,8 @@ pub(crate) fn build_update_template(
     let mut message = empty_update(&names.zone);
     let rrset = observed.map_or(&[][..], |observed| std::slice::from_ref(&observed.raw));
     add_prerequisite(&mut message, &names.fence, RecordType::TXT, rrset);
-    // Section 2.5.2, delete an RRset; section 2.5.1, add to an RRset.
+    // Delete the three old RRsets (RFC 2136 section 2.5.2), then add the new addresses (section
+    // 2.5.1).
     message.add_authority(empty_record(&names.fence, RecordType::TXT, DNSClass::ANY));
     message.add_authority(empty_record(&names.name, RecordType::A, DNSClass::ANY));
     message.add_authority(empty_record(&names.name, RecordType::AAAA, DNSClass::ANY));
@@ -127,13 +130,14 @@ pub(crate) fn build_update_template(
     message
 }
 
-/// Completes a message from `build_update_template`.
+/// Returns the one record that a message from `build_update_template` still lacks.
 pub(crate) fn fence_txt_record(names: &UpdateNames, ttl: u32, fence: &FenceRecord) -> Record {
     let text = RData::TXT(TXT::new(vec![fence.to_string()]));
     Record::from_rdata(names.fence.clone(), ttl, text)
 }
 
-/// A record without data, as RFC 2136 uses it for "this set" in prerequisites and deletions.
+/// Returns a record without data, which stands for a whole RRset in RFC 2136. Class `NONE` in a
+/// prerequisite requires the set to be absent, and class `ANY` in an update deletes it.
 pub(crate) fn empty_record(name: &Name, record_type: RecordType, class: DNSClass) -> Record {
     let mut record = Record::update0(name.clone(), 0, record_type);
     record.dns_class = class;

@@ -1,10 +1,10 @@
 //! Checks in advance that a failover will be able to write its name.
 //!
-//! Otherwise you find out at the worst moment: the service has moved, and its clients have not. So
+//! Otherwise a fault would show only when the service has moved and its clients cannot follow. So
 //! the preflight tries every step, including the update itself. It sends a compare-and-set that
 //! replaces each record with itself. That passes through the server's key check, policy and
-//! prerequisites like a real update, but changes nothing. Route 53 gets a stale update instead,
-//! which it must refuse for its condition and for no other reason.
+//! prerequisites like a real update, but changes nothing. Route 53 instead gets an update that
+//! expects a wrong fence record, and must refuse it for that reason alone.
 //!
 //! If a check fails, the checks that depend on it are skipped. The other name servers are always
 //! queried.
@@ -121,7 +121,8 @@ pub async fn preflight(settings: &Settings, deadline: Instant) -> Vec<CheckResul
     results
 }
 
-/// Checks the primary, step by step. `Err` means that no further step can be tried.
+/// Appends the result of each check of the primary to `results`. Returns `Err` for a failure that
+/// prevents the remaining checks.
 async fn check_name_server(
     primary: &NameServer,
     settings: &Settings,
@@ -161,7 +162,7 @@ async fn check_name_server(
             }
             ExchangeError::Failed(refused) => error("owner")(refused),
         })?;
-    results.push(check_owner(names, &sets.served));
+    results.push(check_fence_owner(names, &sets.served));
     results.push(check_write_access(&mut stream, names, &sets, deadline).await);
     // The negative caching TTL is the lower of the SOA's TTL and MINIMUM (RFC 2308 section 5).
     results.extend(check_ttl(settings, &sets.served, soa_ttl.min(soa.minimum)));
@@ -208,7 +209,7 @@ async fn check_hosted_zone(
     };
     results.push(CheckResult::ok("zone", format!("{} is the hosted zone {}", names.zone, zone.id)));
     let served = session.read_records(names, deadline).await.map_err(|e| failed("owner", e))?;
-    results.push(check_owner(names, &served));
+    results.push(check_fence_owner(names, &served));
     results.push(match session.probe_stale_update(settings, names, deadline).await {
         Ok(SwapOutcome::RaceLost) => {
             CheckResult::ok("write", "the key may write, and a stale update fails")
@@ -338,7 +339,7 @@ impl RecordSets {
     }
 }
 
-fn check_owner(names: &UpdateNames, served: &ServedRecords) -> CheckResult {
+fn check_fence_owner(names: &UpdateNames, served: &ServedRecords) -> CheckResult {
     match &served.fence {
         Some(_) => CheckResult::ok("owner", format!("{}: {served}", names.name)),
         None if served.addresses.is_empty() => CheckResult::new(
@@ -368,7 +369,7 @@ async fn check_write_access(
         Ok(response) => response.response_code,
         Err(failed) => match classify_update_failure(failed) {
             UpdateFailure::Refused(code) => code,
-            UpdateFailure::Error(error) => {
+            UpdateFailure::Diagnosed(error) => {
                 return CheckResult::from_error("write", Severity::Error, &error);
             }
             UpdateFailure::OutcomeUnknown => {
@@ -395,7 +396,8 @@ async fn check_write_access(
     }
 }
 
-/// Checks how late clients follow, and how long they cache the absence of a name.
+/// Warns if clients would cache an old address, or the absence of a name that has no address yet,
+/// for too long.
 fn check_ttl(settings: &Settings, served: &ServedRecords, negative_ttl: u32) -> Vec<CheckResult> {
     let bound = format_client_delay(settings.ttl, settings.primary.propagation_delay());
     let bound = format!("clients follow a switch within {bound}");
@@ -417,7 +419,8 @@ fn check_ttl(settings: &Settings, served: &ServedRecords, negative_ttl: u32) -> 
     results
 }
 
-/// Compares each server in `settings.verify` with the primary, if the primary could be read.
+/// Queries each server in `settings.verify_servers`, and compares its records with the primary's if
+/// those could be read.
 async fn check_secondaries(
     settings: &Settings,
     primary: Option<&ServedRecords>,

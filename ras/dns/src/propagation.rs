@@ -1,9 +1,9 @@
 //! Tracks the propagation of an update to the name servers, and estimates the delay for clients.
 //!
-//! The primary's answer only says that the primary has the name. Clients also ask secondaries,
-//! which learn it by NOTIFY and a zone transfer. That takes milliseconds to seconds, depending on
-//! their settings. Clients also go through caches, which keep the old address for its TTL or for
-//! their own minimum. So the operator is shown the real bound, not just the TTL.
+//! A successful update only shows that the primary has the new records. Clients also ask
+//! secondaries, which get them by NOTIFY and a zone transfer. That takes milliseconds to seconds,
+//! depending on their settings. Clients also use caches, which keep the old address for its TTL or
+//! for their own minimum time. So the delay shown to the operator includes those minimums.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::message::extract_fence;
 use crate::probe::{QueryResponse, query};
 use crate::settings::{Settings, UpdateNames};
 
-/// A cache between the name servers and a client that keeps an address longer than its TTL.
+/// The time for which one kind of client caches an address, even if the TTL is shorter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MinCacheTime {
     pub client_kind: &'static str,
@@ -31,7 +31,7 @@ pub struct MinCacheTime {
 pub const MIN_CACHE_TIMES: [MinCacheTime; 3] = [
     MinCacheTime { client_kind: "Java programs", secs: 30 },
     MinCacheTime { client_kind: "browsers", secs: 60 },
-    // BIND's upper limit. unbound's `cache-min-ttl` and dnsmasq's equivalent may be higher.
+    // 90 s is the highest `min-cache-ttl` that BIND allows. unbound and dnsmasq can be set higher.
     MinCacheTime { client_kind: "resolvers with a minimum TTL", secs: 90 },
 ];
 
@@ -93,8 +93,8 @@ async fn query_records(
     })
 }
 
-/// Polls all servers in `settings.verify` concurrently until they serve the update with `term`. The
-/// results are in the same order.
+/// Polls all servers in `settings.verify_servers` concurrently until they serve the update with
+/// `term`, or until `deadline`. The results are in the order of the servers.
 pub async fn verify_propagation(
     settings: &Settings,
     term: DnsTerm,

@@ -21,8 +21,8 @@ pub(crate) enum UpdateFailure {
     OutcomeUnknown,
     /// The code is ambiguous until `diagnose_refusal` has examined it.
     Refused(ResponseCode),
-    /// Needs no further diagnosis.
-    Error(DnsError),
+    /// The error already names the cause, so `diagnose_refusal` is not needed.
+    Diagnosed(DnsError),
 }
 
 pub(crate) fn classify_update_failure(failure: ExchangeError) -> UpdateFailure {
@@ -32,13 +32,14 @@ pub(crate) fn classify_update_failure(failure: ExchangeError) -> UpdateFailure {
         | ExchangeError::Failed(DnsError::InvalidResponse { .. } | DnsError::Truncated { .. }) => {
             UpdateFailure::OutcomeUnknown
         }
-        // The key worked for the previous query, so this is about permission.
+        // The server accepted this key for the query before the update. So the key is known, but is
+        // not permitted to write.
         ExchangeError::Failed(DnsError::SignatureRejected {
             fault: TsigFault::UnknownKey | TsigFault::Unspecified,
             ..
         }) => UpdateFailure::Refused(ResponseCode::NotAuth),
         ExchangeError::Failed(DnsError::Refused { code, .. }) => UpdateFailure::Refused(code),
-        ExchangeError::Failed(error) => UpdateFailure::Error(error),
+        ExchangeError::Failed(error) => UpdateFailure::Diagnosed(error),
     }
 }
 
@@ -56,7 +57,8 @@ pub(crate) async fn diagnose_refusal(
     let forbidden = DnsError::NotPermitted { server, name: names.name.to_string(), code };
     let soa = match send_query(stream, &names.zone, RecordType::SOA, deadline).await {
         Ok(response) => extract_soa(&names.zone, &response),
-        // The key has changed since the fence was read.
+        // The server accepted the key when the fence record was read, but now rejects it even for a
+        // query. So the key is at fault, not the permission.
         Err(ExchangeError::Failed(error @ DnsError::SignatureRejected { .. })) => return error,
         Err(_) => return forbidden,
     };

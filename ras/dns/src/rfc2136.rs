@@ -1,4 +1,5 @@
-//! The two steps of a fenced update at a name server that takes dynamic updates (RFC 2136).
+//! The read and the compare-and-set of a fenced update, for a name server with dynamic updates (RFC
+//! 2136).
 
 use hickory_proto::op::{Message, ResponseCode};
 use tokio::time::Instant;
@@ -13,8 +14,8 @@ use crate::transport::{DnsConnection, ExchangeError};
 #[derive(Debug)]
 pub(crate) struct Session {
     server: NameServer,
-    /// Taken out for each exchange, and put back after the answer. So a cancelled call leaves no
-    /// connection with half an answer in it.
+    /// The connection is taken out for each exchange, and put back after the response. A cancelled
+    /// call thus drops it, so that a half-read response cannot confuse the next call.
     stream: Option<DnsConnection>,
     /// Has the fence record from the last read as its prerequisite.
     update_template: Option<Message>,
@@ -38,7 +39,8 @@ impl Session {
         Ok(observed.map(|observed| observed.parsed))
     }
 
-    /// Writes the name if its fence record is still that of the last read.
+    /// Writes `fence` and the addresses, provided that the server's fence record is unchanged since
+    /// the last read.
     pub(crate) async fn compare_and_swap(
         &mut self,
         settings: &Settings,
@@ -62,7 +64,7 @@ impl Session {
                 Err(UpdateFailure::Refused(code)) => {
                     return Err(diagnose_refusal(&mut stream, names, code, deadline).await);
                 }
-                Err(UpdateFailure::Error(error)) => return Err(error),
+                Err(UpdateFailure::Diagnosed(error)) => return Err(error),
             };
         self.stream = Some(stream);
         Ok(outcome)

@@ -80,17 +80,17 @@ impl Settings {
     /// # Errors
     ///
     /// Fails if there are no addresses, too many addresses or servers, the TTL exceeds
-    /// `i32::MAX_DURATION`, the name is not below the zone or too long for a fence record, or the
+    /// `i32::MAX`, the name is not below the zone or too long for a fence record, or the
     /// Route 53 settings are invalid.
     pub fn validate(&self) -> Result<(), DnsError> {
-        let invalid = |what: String| Err(DnsError::InvalidInput { reason: what });
+        let invalid = |reason: String| Err(DnsError::InvalidInput { reason });
         if self.addrs.is_empty() {
             return invalid(format!("no address for {}; at least one is required", self.name));
         }
         if self.addrs.len() > MAX_ADDRESSES {
             return invalid(format!("more than {MAX_ADDRESSES} addresses for {}", self.name));
         }
-        // RFC 2181, section 8.
+        // RFC 2181 section 8 limits a TTL to 31 bits.
         if i32::try_from(self.ttl).is_err() {
             return invalid(format!("the TTL exceeds the maximum of {} seconds", i32::MAX));
         }
@@ -98,7 +98,7 @@ impl Settings {
     }
 
     pub(crate) fn validated_names(&self) -> Result<UpdateNames, DnsError> {
-        let invalid = |what: String| Err(DnsError::InvalidInput { reason: what });
+        let invalid = |reason: String| Err(DnsError::InvalidInput { reason });
         let (zone, name) = (canonical_name(&self.zone), canonical_name(&self.name));
         if !zone.zone_of(&name) || zone == name {
             return invalid(format!("{name} is not a name within {zone}"));
@@ -113,7 +113,8 @@ impl Settings {
     }
 }
 
-/// Returns the name in lower case and absolute, so that equal names are equal keys.
+/// Returns the name in lower case and fully qualified, so that all spellings of a name compare
+/// equal.
 pub fn canonical_name(name: &Name) -> Name {
     let mut name = name.to_lowercase();
     name.set_fqdn(true);

@@ -18,7 +18,8 @@ use crate::error::{DnsError, Peer, TsigFault};
 use crate::key::TsigKey;
 use crate::limits::EXCHANGE_TIMEOUT;
 
-/// Only TSIG may use this wall-clock time.
+/// Returns the wall-clock time that TSIG signatures need. It can jump, so it must not be used for
+/// deadlines.
 pub(crate) fn unix_secs() -> u64 {
     unix_time().as_secs()
 }
@@ -41,7 +42,8 @@ pub(crate) struct DnsConnection {
 }
 
 impl ExchangeError {
-    /// For read-only requests, where a lost response leaves no doubt about the zone's content.
+    /// Maps a lost response to `NoResponse`. Use this only for requests that change nothing,
+    /// because the outcome of a real update would be unknown.
     pub(crate) fn into_query_error(self, server: Peer) -> DnsError {
         match self {
             Self::ResponseLost => DnsError::NoResponse { server },
@@ -87,7 +89,7 @@ impl DnsConnection {
         mut request: Message,
         deadline: Instant,
     ) -> Result<Message, ExchangeError> {
-        let invalid = |what: String| ExchangeError::Failed(DnsError::InvalidInput { reason: what });
+        let invalid = |reason: String| ExchangeError::Failed(DnsError::InvalidInput { reason });
         if let Some(key) = &self.tsig_key {
             request
                 .finalize(key.signer(), unix_secs())
@@ -186,7 +188,8 @@ fn verify_signature(
         });
     };
     let tsig = &tsig.data;
-    // BADKEY and BADSIG come unsigned by definition; either way the caller gets an error.
+    // TSIG errors are handled before the MAC is verified, because BADKEY and BADSIG responses have
+    // no MAC. A forged one gains nothing: a failed verification is an error too.
     let fault = match tsig.error {
         None => None,
         Some(TsigError::BadKey) => Some(TsigFault::UnknownKey),
@@ -197,7 +200,8 @@ fn verify_signature(
     if let Some(fault) = fault {
         return Err(DnsError::SignatureRejected { server, fault });
     }
-    // hickory subtracts the fudge from the time, which hostile values would underflow.
+    // hickory subtracts the allowed clock difference (`fudge`) from `time`. Reject values for which
+    // that would underflow.
     if tsig.time < u64::from(tsig.fudge) {
         return Err(unsigned("invalid signature time"));
     }

@@ -97,8 +97,9 @@ impl PreparedUpdate {
         &self.settings
     }
 
-    /// Opens the connection if necessary, and reads the fence record. Name servers close idle
-    /// connections after 5 s or more. The update notices that, and then needs another round trip.
+    /// Opens the connection if necessary, and reads the fence record. A name server may close an
+    /// idle connection after as little as 5 s. A later `write` then reconnects, which costs another
+    /// round trip.
     ///
     /// # Errors
     ///
@@ -168,8 +169,9 @@ impl PreparedUpdate {
                 // Another writer's fence record decides the outcome, even if our update is in
                 // doubt.
                 Err(error) if !in_doubt || is_conclusive(&error) => return Err(error),
-                // The server vanished before it answered our message. Only its zone can show what
-                // happened, so we wait for it to return. While it starts, it may refuse everything.
+                // The response to our update was lost, and reading back has failed too. Only the
+                // server can tell whether the update was applied, so wait and retry. Refusals are
+                // retried as well, because a restarting server may refuse everything.
                 Ok(AttemptOutcome::ReadResponseLost) | Err(_) if in_doubt => {
                     sleep_until(deadline.min(Instant::now() + delay)).await;
                     delay = (delay * 2).min(MAX_READ_BACK_DELAY);
@@ -201,7 +203,8 @@ impl PreparedUpdate {
         };
         let current = match self.cached_read.take().filter(writable) {
             Some(cached) => cached.fence,
-            // Refuse only on the basis of a fence record that we have just read.
+            // A cached record that forbids the write may be outdated, so it is read again like a
+            // missing one.
             None => match self.read_fence(deadline).await {
                 Ok(current) => current,
                 Err(ExchangeError::ResponseLost) => return Ok(AttemptOutcome::ReadResponseLost),

@@ -1,4 +1,4 @@
-//! The fenced update against the embedded authority, on loopback sockets.
+//! Tests the fenced update against `EmbeddedNameServer`, on loopback sockets.
 
 use std::collections::HashSet;
 use std::io::{Read, Write};
@@ -22,11 +22,11 @@ fn loopback_addr() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 0))
 }
 
-async fn spawn_authority() -> NameServerHandle {
-    let authority =
+async fn spawn_name_server() -> NameServerHandle {
+    let name_server =
         EmbeddedNameServer::bind(loopback_addr(), &dns_name("demo.test."), &[]).await.unwrap();
-    let handle = authority.handle();
-    tokio::spawn(authority.serve(std::future::pending()));
+    let handle = name_server.handle();
+    tokio::spawn(name_server.serve(std::future::pending()));
     handle
 }
 
@@ -39,8 +39,8 @@ fn find_fence(records: &[Record]) -> Option<FenceRecord> {
 
 #[tokio::test]
 async fn first_update_creates_fence_and_addresses_and_next_replaces_them() {
-    let authority = spawn_authority().await;
-    let server = authority.local_addr();
+    let name_server = spawn_name_server().await;
+    let server = name_server.local_addr();
     let first = unsigned_update(server, 0, 7).apply(test_deadline()).await.unwrap();
     assert_eq!(
         (first.previous_fence, first.attempts, first.confirmed_by_read_back),
@@ -60,13 +60,13 @@ async fn first_update_creates_fence_and_addresses_and_next_replaces_them() {
             .await
             .unwrap();
     assert_eq!(ipv6_response.addresses(), ["2001:db8::1".parse::<IpAddr>().unwrap()]);
-    assert_eq!(authority.stats().updates_applied, 2);
+    assert_eq!(name_server.stats().updates_applied, 2);
 }
 
 #[tokio::test]
 async fn update_with_stale_or_taken_term_is_refused() {
-    let authority = spawn_authority().await;
-    let server = authority.local_addr();
+    let name_server = spawn_name_server().await;
+    let server = name_server.local_addr();
     unsigned_update(server, 1, 8).apply(test_deadline()).await.unwrap();
     let stale = unsigned_update(server, 0, 7).apply(test_deadline()).await;
     assert_eq!(stale, Err(DnsError::Superseded { term: DnsTerm(8), site: site_name(1) }));
@@ -77,8 +77,8 @@ async fn update_with_stale_or_taken_term_is_refused() {
 
 #[tokio::test]
 async fn holder_may_rewrite_and_repeated_update_is_read_back() {
-    let authority = spawn_authority().await;
-    let server = authority.local_addr();
+    let name_server = spawn_name_server().await;
+    let server = name_server.local_addr();
     let update = unsigned_update(server, 0, 7);
     update.apply(test_deadline()).await.unwrap();
     assert!(update.apply(test_deadline()).await.unwrap().confirmed_by_read_back);
@@ -89,7 +89,7 @@ async fn holder_may_rewrite_and_repeated_update_is_read_back() {
 
 #[tokio::test]
 async fn update_without_address_or_outside_zone_is_invalid() {
-    let server = spawn_authority().await.local_addr();
+    let server = spawn_name_server().await.local_addr();
     let mut empty = unsigned_update(server, 0, 1);
     empty.addrs.clear();
     assert!(matches!(empty.apply(test_deadline()).await, Err(DnsError::InvalidInput { .. })));
@@ -100,17 +100,17 @@ async fn update_without_address_or_outside_zone_is_invalid() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn races_have_one_winner_per_term_and_newest_term_prevails() {
-    let authority = spawn_authority().await;
-    let server = authority.local_addr();
+    let name_server = spawn_name_server().await;
+    let server = name_server.local_addr();
 
     // Poll the zone throughout the races: the fence's term must never decrease.
     let done = Arc::new(AtomicBool::new(false));
     let watcher = std::thread::spawn({
-        let (done, authority) = (Arc::clone(&done), authority.clone());
+        let (done, name_server) = (Arc::clone(&done), name_server.clone());
         move || {
             let (mut newest, mut observed_terms) = (DnsTerm(0), HashSet::new());
             while !done.load(Ordering::Relaxed) {
-                let Some(fence) = find_fence(&authority.zone_records()) else { continue };
+                let Some(fence) = find_fence(&name_server.zone_records()) else { continue };
                 assert!(fence.term >= newest, "{} came after {newest}", fence.term);
                 newest = fence.term;
                 observed_terms.insert(fence.term);
@@ -126,14 +126,14 @@ async fn races_have_one_winner_per_term_and_newest_term_prevails() {
         let terms = match round % 3 {
             0 => [base; 4],                            // all sites claim the same term
             1 => [base, base + 1, base + 2, base + 3], // stale sites race the newest
-            _ => [base + 1, base, base + 1, base],     // both at once
+            _ => [base + 1, base, base + 1, base],     // two sites claim each of two terms
         };
         let winners = race_four_sites(server, terms, None).await;
         overtaken += usize::from(winners.len() > 1);
     }
     done.store(true, Ordering::Relaxed);
     let terms_seen = watcher.join().unwrap();
-    let stats = authority.stats();
+    let stats = name_server.stats();
     println!("{stats:?}, {terms_seen} terms seen by the watcher, {overtaken} rounds overtaken");
     // Confirm real contention: the server refused some updates, and newer terms replaced older
     // ones.
@@ -143,11 +143,11 @@ async fn races_have_one_winner_per_term_and_newest_term_prevails() {
 
 #[tokio::test]
 async fn update_with_lost_response_is_confirmed_by_nonce() {
-    let authority = spawn_authority().await;
+    let name_server = spawn_name_server().await;
     // The relay forwards everything except the response to the first update.
     let relay = TcpListener::bind(loopback_addr()).await.unwrap();
     let relay_addr = relay.local_addr().unwrap();
-    let upstream = authority.local_addr();
+    let upstream = name_server.local_addr();
     tokio::spawn(async move {
         for connection in 0.. {
             let (mut client, _) = relay.accept().await.unwrap();
@@ -172,15 +172,15 @@ async fn update_with_lost_response_is_confirmed_by_nonce() {
     let applied = unsigned_update(relay_addr, 0, 5).apply(test_deadline()).await.unwrap();
     assert!(applied.confirmed_by_read_back);
     assert_eq!(applied.attempts, 2);
-    assert_eq!(authority.stats().updates_applied, 1);
+    assert_eq!(name_server.stats().updates_applied, 1);
 }
 
 #[tokio::test]
-async fn update_with_unknown_outcome_is_ambiguous() {
-    let authority = spawn_authority().await;
+async fn lost_response_without_read_back_reports_unknown_outcome() {
+    let name_server = spawn_name_server().await;
     let relay = TcpListener::bind(loopback_addr()).await.unwrap();
     let addr = relay.local_addr().unwrap();
-    let upstream = authority.local_addr();
+    let upstream = name_server.local_addr();
     // The server becomes permanently unreachable after receiving the update.
     tokio::spawn(async move {
         let (mut client, _) = relay.accept().await.unwrap();
@@ -225,10 +225,10 @@ async fn unparsable_fence_is_never_overwritten() {
         1,
         RData::TXT(txt_rdata("v=2 something=else")),
     )];
-    let authority =
+    let name_server =
         EmbeddedNameServer::bind(loopback_addr(), &dns_name("demo.test."), &records).await.unwrap();
-    let handle = authority.handle();
-    tokio::spawn(authority.serve(std::future::pending()));
+    let handle = name_server.handle();
+    tokio::spawn(name_server.serve(std::future::pending()));
     let before = handle.zone_records();
     let outcome = unsigned_update(handle.local_addr(), 0, u64::MAX).apply(test_deadline()).await;
     assert!(matches!(outcome, Err(DnsError::FenceUnreadable { .. })), "{outcome:?}");
@@ -240,16 +240,16 @@ fn txt_rdata(text: &str) -> hickory_proto::rr::rdata::TXT {
 }
 
 #[tokio::test]
-async fn authority_without_key_binds_only_to_loopback() {
+async fn name_server_without_key_binds_only_to_loopback() {
     let any = SocketAddr::from(([0, 0, 0, 0], 0));
     let outcome = EmbeddedNameServer::bind(any, &dns_name("demo.test."), &[]).await;
     assert!(matches!(outcome, Err(BindError::NotLoopback(_))));
 }
 
 #[tokio::test]
-async fn authority_with_key_refuses_unsigned_and_badly_signed_updates() {
+async fn name_server_with_key_refuses_unsigned_and_badly_signed_updates() {
     let key = TsigKey::new("site.", &[7; 32]).unwrap();
-    let authority = EmbeddedNameServer::bind_with_tsig(
+    let name_server = EmbeddedNameServer::bind_with_tsig(
         loopback_addr(),
         &dns_name("demo.test."),
         &[],
@@ -257,8 +257,8 @@ async fn authority_with_key_refuses_unsigned_and_badly_signed_updates() {
     )
     .await
     .unwrap();
-    let server = authority.local_addr();
-    tokio::spawn(authority.serve(std::future::pending()));
+    let server = name_server.local_addr();
+    tokio::spawn(name_server.serve(std::future::pending()));
 
     let unsigned = unsigned_update(server, 0, 1).apply(test_deadline()).await;
     assert!(matches!(unsigned, Err(DnsError::NotPermitted { .. })), "{unsigned:?}");
@@ -281,10 +281,10 @@ async fn truncated_udp_response_is_retried_over_tcp() {
             )
         })
         .collect();
-    let authority =
+    let name_server =
         EmbeddedNameServer::bind(loopback_addr(), &dns_name("demo.test."), &records).await.unwrap();
-    let server = authority.local_addr();
-    tokio::spawn(authority.serve(std::future::pending()));
+    let server = name_server.local_addr();
+    tokio::spawn(name_server.serve(std::future::pending()));
     let response = query(server, &dns_name("many.demo.test."), RecordType::TXT, test_deadline())
         .await
         .unwrap();
@@ -293,11 +293,11 @@ async fn truncated_udp_response_is_retried_over_tcp() {
 }
 
 #[tokio::test]
-async fn authority_stops_on_shutdown_signal() {
-    let authority =
+async fn name_server_stops_on_shutdown_signal() {
+    let name_server =
         EmbeddedNameServer::bind(loopback_addr(), &dns_name("demo.test."), &[]).await.unwrap();
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-    let task = tokio::spawn(authority.serve(async move {
+    let task = tokio::spawn(name_server.serve(async move {
         let _ = stopped.await;
     }));
     stop.send(()).unwrap();
@@ -305,9 +305,9 @@ async fn authority_stops_on_shutdown_signal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn authority_survives_garbage_over_udp_and_tcp() {
-    let authority = spawn_authority().await;
-    let server = authority.local_addr();
+async fn name_server_survives_garbage_over_udp_and_tcp() {
+    let name_server = spawn_name_server().await;
+    let server = name_server.local_addr();
     tokio::task::spawn_blocking(move || {
         let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         for length in 0..600_usize {

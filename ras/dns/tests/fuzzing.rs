@@ -1,4 +1,4 @@
-//! Fuzz targets for the embedded authority, the fence parser and the key parser.
+//! Fuzz targets for the embedded name server, the fence record parser and the key parser.
 
 use crate::common::dns_name;
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
@@ -50,7 +50,8 @@ fn fuzzed_request_never_panics_or_exceeds_response_limit() {
                     for (transport, max_len) in [(Transport::Udp, 1_232), (Transport::Tcp, 65_535)]
                     {
                         let (_, response) = server.respond(&input, transport, now);
-                        // A signature may be appended after truncation (RFC 8945 section 5.3).
+                        // Allow 200 extra bytes, because a signature may be appended after
+                        // truncation (RFC 8945 section 5.3).
                         let octets = response.map_or(0, |a| a.len());
                         assert!(octets <= max_len + 200, "{octets} octets for {input:02x?}");
                     }

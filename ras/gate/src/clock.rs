@@ -33,7 +33,9 @@ impl SuspendDetector {
         Self { baseline_offset_ns: read_clock_offset_ns() }
     }
 
-    /// Reports each jump once, and then takes the new offset as the baseline.
+    /// Returns the size of the jump if the offset between the clocks has changed by more than
+    /// `CLOCK_JUMP_THRESHOLD`. The new offset then becomes the baseline, so each jump is reported
+    /// once.
     pub(crate) fn detect_jump(&mut self) -> Option<Duration> {
         let offset_ns = read_clock_offset_ns()?;
         self.compare_to_baseline(offset_ns)

@@ -1,14 +1,15 @@
 //! Deletes the connection tracking entries of an address.
 //!
 //! An entry can outlive the grant under which it was made. Suppose that the ticket comes back and a
-//! client reuses its port. Its packets would be translated to a backend that is gone, or be treated
-//! as part of an old connection. So the entries are deleted when the gate closes. No new ones
-//! appear while it is closed, because the gate comes before connection tracking.
+//! client reuses its port. The client's packets would be translated to a backend that is gone, or
+//! be treated as part of an old connection. So the entries are deleted when the gate shuts. With
+//! the default scope, no new ones appear afterwards, because the gate drops packets before they are
+//! tracked.
 //!
 //! Attribute numbers are those of `linux/netfilter/nfnetlink_conntrack.h`.
 
 use crate::gate::GateError;
-use crate::limits::MAX_ELEMENTS;
+use crate::limits::MAX_ELEMENTS_PER_MESSAGE;
 use crate::netlink::{
     MessageBuilder, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkFamily, NetlinkSocket, find_attr,
     parse_attrs,
@@ -27,7 +28,8 @@ const CTA_FILTER: u16 = 25;
 /// Exists only if connection tracking is available in the network namespace.
 const CONNTRACK_COUNT_PATH: &str = "/proc/sys/net/netfilter/nf_conntrack_count";
 
-/// The values are the offsets from the source address's attribute type and filter bit.
+/// Selects one address of a connection. The kernel numbers the destination's attribute type and
+/// filter bit directly after the source's, so the discriminant serves as an offset for both.
 #[derive(Clone, Copy)]
 enum FlowEnd {
     Source = 0,
@@ -42,8 +44,8 @@ struct ConntrackEntry {
 
 /// Deletes all tracked connections from and to a service address, and returns their number.
 ///
-/// Uses a separate socket, so that a long dump cannot delay the gate. If the dump exceeds the
-/// limit, the remaining entries are left to time out.
+/// Uses a separate socket, so that a long dump cannot delay the gate. If a dump exceeds
+/// `MAX_RESPONSE_DATAGRAMS`, the remaining entries are left to time out.
 ///
 /// # Errors
 ///
@@ -56,7 +58,7 @@ pub fn flush_conntrack(address: IpAddr) -> Result<usize, GateError> {
     for end in [FlowEnd::Source, FlowEnd::Destination] {
         let entries = list_entries(address, end).map_err(error_from_errno)?;
         let mut socket = NetlinkSocket::open(NetlinkFamily::Netfilter).map_err(error_from_errno)?;
-        for chunk in entries.chunks(MAX_ELEMENTS) {
+        for chunk in entries.chunks(MAX_ELEMENTS_PER_MESSAGE) {
             delete_entries(&mut socket, address, chunk).map_err(error_from_errno)?;
         }
         count += entries.len();
@@ -91,8 +93,9 @@ fn list_entries(address: IpAddr, end: FlowEnd) -> Result<Vec<ConntrackEntry>, Er
         seq,
         &netfilter_header(address),
     );
-    // Kernels before 5.8 ignore the filter and send everything. For IPv6, newer kernels send the
-    // entries that do NOT match (seen on 6.18). So for IPv6 we ask for everything.
+    // Ask the kernel to filter by address, but only for IPv4: for IPv6, it sends the entries that
+    // do NOT match (seen on Linux 6.18). Kernels before 5.8 ignore the filter, so each entry is
+    // checked again below.
     if let IpAddr::V4(ip) = address {
         out.put_nested(CTA_TUPLE_ORIG, |out| {
             out.put_nested(CTA_TUPLE_IP, |out| {

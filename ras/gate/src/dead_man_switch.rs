@@ -1,8 +1,9 @@
 //! Has the kernel kill process groups when this process hangs or ends.
 //!
-//! The gate stops packets, but a frozen server has requests that it received earlier. It must not
-//! carry them out when it thaws. Two steps prevent that, and neither needs a running process: a
-//! timer kills this process, and the closing of its sockets kills the groups.
+//! The gate stops packets, but a frozen server may still hold requests that it received earlier.
+//! The server must not execute them when it resumes. The kernel prevents that in two steps, without
+//! help from any process. First, a timer kills this process. That closes its sockets, which are set
+//! up to send `SIGKILL` to the process groups.
 
 use std::io;
 use std::os::fd::AsRawFd as _;
@@ -40,14 +41,15 @@ impl DeadManSwitch {
         })
     }
 
-    /// Has the group killed when this process ends. A later group that reuses `pgid` is not
-    /// affected.
+    /// Arranges for the kernel to kill the process group `pgid` when this process ends. A later
+    /// group that reuses `pgid` is not affected.
     ///
     /// # Errors
     ///
     /// Fails if the socket pair cannot be created or the process group does not exist.
     pub fn add_process_group(&mut self, pgid: u32) -> io::Result<()> {
-        // The end that closes first sends its signal through the other one.
+        // When one end of the pair closes, the other becomes readable, and `O_ASYNC` sends
+        // `SIGKILL` to its owner, the group. Both ends are set up, because either may close first.
         for end in <[UnixStream; 2]>::from(UnixStream::pair()?) {
             for (command, value) in [
                 (libc::F_SETOWN, -pgid.cast_signed()),

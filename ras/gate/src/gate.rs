@@ -4,7 +4,9 @@ pub(crate) mod repair;
 
 use crate::clock::{Deadline, SuspendDetector};
 use crate::intent::IntentStore;
-use crate::limits::{INDEFINITE_TIMEOUT, MAX_ADDRESSES, MAX_ELEMENTS, MAX_LEASE, MIN_LEASE};
+use crate::limits::{
+    INDEFINITE_TIMEOUT, MAX_ADDRESSES, MAX_ELEMENTS_PER_MESSAGE, MAX_LEASE, MIN_LEASE,
+};
 use crate::netlink::{NetlinkFamily, NetlinkSocket};
 use crate::ruleset::{
     Batch, BatchSeqs, NftOperation, SELF_TEST_SET, TableFamily, build_dump_request,
@@ -18,7 +20,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 use thiserror::Error;
 
-/// Each message states the failure and its effect on the protection of the service addresses.
+/// The failure of a gate operation. Where the protection of the service addresses is affected, the
+/// message says how.
 #[derive(Debug, Error)]
 pub enum GateError {
     #[error(
@@ -67,8 +70,9 @@ fn errno_mapper(operation: &'static str) -> impl Fn(Errno) -> GateError {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum TrafficScope {
-    /// Incoming, forwarded and outgoing traffic, translated or not. This also drops forwarded
-    /// traffic to a guarded address, so do not use it on a node that routes to the other holder.
+    /// Incoming, forwarded and outgoing traffic, with or without NAT. Do not use this scope on a
+    /// node that routes clients to the holder at another site, because its shut gate would drop
+    /// their packets.
     #[default]
     All,
     /// Only traffic that this host receives or sends. Forwarded traffic passes.
@@ -80,20 +84,22 @@ pub enum RenewalMethod {
     /// Updates in place if the self-test shows that the kernel supports it, and replaces otherwise.
     #[default]
     Auto,
-    /// One message: the kernel moves the expiry of the element (Linux 6.12 and later).
+    /// Changes the expiry of the existing set element with one message (Linux 6.12 and later).
     UpdateInPlace,
-    /// For older kernels: delete and add in one transaction. This leaves no gap either.
+    /// Deletes the set element and adds it again, which also works on older kernels. No packet is
+    /// lost, because both steps are one transaction.
     Replace,
 }
 
 /// The treatment of packets that clients send to a shut address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ShutPolicy {
-    /// No reply. The client retries, and the next holder answers.
+    /// Sends no reply, so the client keeps retrying until it reaches the next holder.
     #[default]
     Drop,
-    /// A TCP reset or an ICMP error. The client fails at once and can try elsewhere. But a packet
-    /// that arrives here on a stale route ends its connection, even one with the new holder.
+    /// Replies with a TCP reset or an ICMP error, so the client fails at once and can try
+    /// elsewhere. The drawback is that one packet that arrives here over a stale route can reset a
+    /// working connection with the new holder.
     Reject,
 }
 
@@ -105,7 +111,7 @@ pub struct GateOptions {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SelfTestReport {
-    /// The kernel moves the expiry of an existing element.
+    /// Whether the kernel can change the expiry of an existing set element.
     pub can_update_in_place: bool,
     pub gates_arp: bool,
     pub rules_intact: bool,
@@ -131,8 +137,8 @@ pub struct Gate {
     scope: TrafficScope,
     gates_arp: bool,
     updates_in_place: bool,
-    /// Has an entry for each guarded address. An entry stays true if its element expires in the
-    /// kernel.
+    /// Has an entry for each guarded address. The value is the last known state: it stays `true`
+    /// when the kernel shuts the address at the end of the lease.
     is_open_by_address: BTreeMap<IpAddr, bool>,
     suspend_detector: SuspendDetector,
     intents: Option<IntentStore>,
@@ -158,7 +164,8 @@ impl Gate {
     /// Fails without `CAP_NET_ADMIN` or nf_tables, or if the tables cannot be set up.
     pub fn install_with_intents(intents: IntentStore) -> Result<Self, GateError> {
         let mut gate = Self::connect(TrafficScope::default(), Some(intents))?;
-        // `initialize` either reports a persistent error or replaces the table that caused it.
+        // A failed repair can be ignored, because `initialize` either replaces the table that
+        // caused the failure or reports an error itself.
         let _ = gate.repair();
         Self::initialize(gate, RenewalMethod::Auto)
     }
@@ -185,8 +192,8 @@ impl Gate {
         Ok(gate)
     }
 
-    /// Reads the gate's state from the kernel. It changes nothing and runs no self-test. Returns
-    /// `None` if no gate was ever set up.
+    /// Reads the gate's state from the kernel, without changing anything or running a self-test.
+    /// Returns `None` if no gate is installed.
     ///
     /// # Errors
     ///
@@ -200,8 +207,8 @@ impl Gate {
         let scope = [TrafficScope::All, TrafficScope::HostOnly].into_iter().find(is_installed);
         let Some(scope) = scope else { return Ok(None) };
         gate.scope = scope;
-        // A kernel that cannot gate ARP has no such table. If the table exists, it must be
-        // complete.
+        // Check the ARP rules only if the ARP table exists, because a kernel without ARP filtering
+        // never has that table.
         gate.gates_arp = gate.list_sets(TableFamily::Arp).is_ok_and(|sets| !sets.is_empty());
         Ok(Some(GateStatus {
             rules_intact: gate.are_rules_intact()?,
@@ -248,7 +255,8 @@ impl Gate {
         })
     }
 
-    /// The default policy, also in a newly created table, is `ShutPolicy::Drop`.
+    /// Sets how packets to `address` are treated while it is shut. The default is
+    /// `ShutPolicy::Drop`.
     ///
     /// # Errors
     ///
@@ -308,8 +316,8 @@ impl Gate {
         self.renew_many(&[address], deadline)
     }
 
-    /// Opens several addresses, or keeps them open, with one transaction per `MAX_ELEMENTS`
-    /// addresses.
+    /// Opens several addresses, or keeps them open, with one transaction per
+    /// `MAX_ELEMENTS_PER_MESSAGE` addresses.
     ///
     /// # Errors
     ///
@@ -350,17 +358,19 @@ impl Gate {
         if let Some(missing) = missing {
             return Err(GateError::NotGuarded(*missing));
         }
-        // Shorten the intents before the kernel's timeouts, and extend them afterwards, so that an
-        // intent never allows more than the kernel does.
+        // A repair reopens an address until the deadline in its intent file, so that deadline must
+        // never be later than the kernel's. Therefore shorten the intents before changing the
+        // kernel's timeouts, and extend them only afterwards.
         self.update_intents(addresses, |intent| {
             intent.open_until = intent.open_until.min(deadline);
         });
-        for chunk in addresses.chunks(MAX_ELEMENTS) {
+        for chunk in addresses.chunks(MAX_ELEMENTS_PER_MESSAGE) {
             match self.renew_chunk(chunk, deadline) {
                 Err(GateError::TableMissing) => {
                     self.repair()?;
                     self.renew_chunk(chunk, deadline)?;
-                    // The repair skips any address whose intent could not be written.
+                    // Guard the addresses again, because the repair has skipped any address whose
+                    // intent file could not be written.
                     chunk.iter().try_for_each(|address| self.add_to_guarded_set(*address))?;
                 }
                 result => result?,
@@ -375,7 +385,8 @@ impl Gate {
         let replace = !self.updates_in_place && addresses.iter().any(is_open);
         let result = self.add_to_open_set(addresses, deadline, replace);
         let result = match result {
-            // An element that we wanted to replace has expired, so there is nothing to delete.
+            // Deleting an element that has already expired fails with the same error as a missing
+            // table. So delete the elements one by one, ignoring absent ones, and add them again.
             Err(GateError::TableMissing) if replace => {
                 for address in addresses {
                     self.delete_from_all_tables(open_set_name(address.is_ipv6()), *address, false)?;
@@ -438,7 +449,8 @@ impl Gate {
         Ok(())
     }
 
-    /// One batch per table: an element that has expired in one must not keep the other open.
+    /// Uses one transaction per table. A joint transaction would fail if the element had already
+    /// expired in one table, and would leave the address open in the other.
     fn delete_from_all_tables(
         &mut self,
         set: &str,
@@ -452,8 +464,9 @@ impl Gate {
         tables.try_for_each(|table| self.delete_from_table(table, set, address, may_race_repair))
     }
 
-    /// Set `may_race_repair` if a repair that has read the old intent may be about to add the
-    /// element.
+    /// Succeeds if the element is absent. Set `may_race_repair` if the address's intent has just
+    /// changed: a concurrent repair that read the old intent could add the absent element again, so
+    /// that repair is aborted.
     fn delete_from_table(
         &mut self,
         table: TableFamily,
@@ -463,7 +476,7 @@ impl Gate {
     ) -> Result<(), GateError> {
         match self.send_batch(|batch| batch.delete_elements(table, set, &[address])) {
             Err(Errno::ENOENT) if may_race_repair => {
-                self.advance_generation()?;
+                self.advance_ruleset_generation()?;
                 self.delete_from_table(table, set, address, false)
             }
             Ok(()) | Err(Errno::ENOENT) => Ok(()),
@@ -515,7 +528,7 @@ impl Gate {
     ///
     /// Fails if a table is missing or a netlink request fails.
     pub fn self_test(&mut self) -> Result<SelfTestReport, GateError> {
-        let rules = self.are_rules_intact()?;
+        let rules_intact = self.are_rules_intact()?;
         let probe = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)); // documentation range, RFC 5737
         let (long, short) = (Duration::from_mins(1), Duration::from_secs(30));
         for remaining in [long, short] {
@@ -536,7 +549,7 @@ impl Gate {
         Ok(SelfTestReport {
             can_update_in_place: update_in_place,
             gates_arp: self.gates_arp,
-            rules_intact: rules,
+            rules_intact,
         })
     }
 
@@ -581,7 +594,7 @@ impl Gate {
             batch.create_table(table, scope);
             for (set, elements) in &guarded {
                 let addresses: Vec<IpAddr> = elements.iter().map(|element| element.0).collect();
-                for chunk in addresses.chunks(MAX_ELEMENTS) {
+                for chunk in addresses.chunks(MAX_ELEMENTS_PER_MESSAGE) {
                     batch.add_elements(table, set, chunk, None);
                 }
             }
@@ -697,7 +710,7 @@ pub struct ExpiryTestReport {
 pub fn test_expiry() -> Result<ExpiryTestReport, GateError> {
     const LEASE: Duration = Duration::from_millis(100);
     const MAX_SHUT_DELAY: Duration = Duration::from_secs(1);
-    let trial = || {
+    let run_test = || {
         unshare(CloneFlags::CLONE_NEWNET)
             .map_err(errno_mapper("create a test network namespace"))?;
         let mut gate = Gate::install(GateOptions::default())?;
@@ -716,8 +729,9 @@ pub fn test_expiry() -> Result<ExpiryTestReport, GateError> {
             std::thread::sleep(Duration::from_millis(1));
         }
     };
-    // The namespace belongs to a thread, and ends with it.
-    let thread = std::thread::Builder::new().name("gate-trial".to_owned()).spawn(trial);
+    // Use a new thread, because `unshare` moves only the calling thread into the new namespace. The
+    // namespace disappears when the thread ends.
+    let thread = std::thread::Builder::new().name("gate-trial".to_owned()).spawn(run_test);
     let thread = thread.map_err(|e| {
         errno_mapper("spawn the test thread")(Errno::from_raw(e.raw_os_error().unwrap_or(0)))
     })?;

@@ -48,7 +48,8 @@ impl IntentStore {
         if previous == Some(intent) {
             return false;
         }
-        // A stale intent could reopen the gate, whereas a missing one only prevents a repair.
+        // If the write fails, remove the old file. A stale intent could make a repair reopen the
+        // gate, whereas a missing one only prevents the repair.
         if self.write(address, intent).is_err() {
             self.remove(address);
         }

@@ -1,11 +1,13 @@
-//! The kernel gate: an nftables set element whose timeout is the lease (layer L1).
+//! The kernel gate: nftables rules that let a service address's traffic pass only during the lease.
+//! Messages call this layer of protection "L1".
 //!
 //! Routes, caches and neighbour tables can point to a former holder for a long time. So the
 //! holder's own kernel enforces the lease. Traffic to and from a service address passes only while
 //! the address is in an nftables set, and the kernel removes it when the lease ends. The gate
 //! therefore closes by itself if the agent is killed, frozen or starved.
 //!
-//! - [`Gate`]: protect, renew, shut and query. A renewal takes two system calls and no fork.
+//! - [`Gate`]: protects, renews, shuts and queries addresses. It uses netlink directly, so a
+//!   renewal starts no process.
 //! - [`flush_conntrack`]: deletes the tracked connections of an address whose gate has closed.
 //! - [`vip`]: puts the service address on an interface, with a lifetime in the kernel. It also
 //!   announces a move (gratuitous ARP, unsolicited neighbour advertisement).

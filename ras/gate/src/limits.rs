@@ -5,22 +5,26 @@ use std::time::Duration;
 /// Limits the guarded service addresses per node.
 pub const MAX_ADDRESSES: usize = 1024;
 /// Limits the set elements per netlink message, because an attribute's length has 16 bits.
-pub const MAX_ELEMENTS: usize = 256;
+pub const MAX_ELEMENTS_PER_MESSAGE: usize = 256;
 /// A shorter lease does not open the gate. The kernel counts in ticks of up to 10 ms, and a timeout
 /// of zero ticks would never end.
 pub const MIN_LEASE: Duration = Duration::from_millis(25);
 /// A longer lease indicates a bug in the caller.
 pub const MAX_LEASE: Duration = Duration::from_hours(24);
-/// The timeout of an address that stays open until it is shut: ten years. Without a timeout, it
-/// would look like an element that somebody added by hand.
+/// The timeout of an address that stays open until it is shut: ten years. An explicit value is
+/// needed, because an element without one gets the set's default timeout of one second.
 pub const INDEFINITE_TIMEOUT: Duration = Duration::from_hours(24 * 3650);
-/// Only a safeguard: a working kernel responds during the send call.
+/// The receive timeout of a netlink socket. It is only a safeguard, because a working kernel has
+/// queued its response by the time the send call returns.
 pub const NETLINK_TIMEOUT: Duration = Duration::from_secs(1);
-/// If the clocks move apart by more than this, the machine was suspended.
+/// If `CLOCK_BOOTTIME` and `CLOCK_MONOTONIC` move apart by more than this, the machine is assumed
+/// to have been suspended.
 pub const CLOCK_JUMP_THRESHOLD: Duration = Duration::from_millis(50);
 /// The kernel splits a dump into datagrams of at most this size.
 pub const RECEIVE_BUFFER_BYTES: usize = 32 * 1024;
-/// A dump of `MAX_ADDRESSES` elements needs far fewer.
+/// Limits the datagrams read for one netlink response. A dump of `MAX_ADDRESSES` elements needs far
+/// fewer.
 pub const MAX_RESPONSE_DATAGRAMS: usize = 256;
-/// A repair is retried if the ruleset has changed concurrently.
+/// A repair starts over if another process changes the ruleset meanwhile. After this many attempts,
+/// it fails with `EBUSY`.
 pub const MAX_REPAIR_ATTEMPTS: usize = 8;

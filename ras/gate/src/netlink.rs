@@ -149,7 +149,8 @@ pub struct NetlinkSocket {
     fd: OwnedFd,
     last_seq: u32,
     receive_buffer: Vec<u8>,
-    /// Sending does not clear this buffer.
+    /// The messages that the next `send_and_await_acks` or `dump` sends. The caller must clear the
+    /// buffer between requests.
     pub requests: MessageBuilder,
 }
 
@@ -182,7 +183,8 @@ impl NetlinkSocket {
         self.last_seq
     }
 
-    /// Skips the sequence numbers that a batch has assigned without `next_seq`.
+    /// Marks the sequence numbers up to `seq` as used. Callers need this after numbering the
+    /// messages of a batch themselves.
     pub fn set_last_seq(&mut self, seq: u32) {
         self.last_seq = seq;
     }
@@ -307,8 +309,9 @@ mod tests {
         fn parsing_arbitrary_bytes_terminates_without_panic(
             bytes in proptest::collection::vec(any::<u8>(), 0..300)
         ) {
-            let read: usize = parse_messages(&bytes).map(|message| parse_attrs(message.body).count()).sum();
-            prop_assert!(read <= bytes.len());
+            let attr_count: usize =
+                parse_messages(&bytes).map(|message| parse_attrs(message.body).count()).sum();
+            prop_assert!(attr_count <= bytes.len());
             prop_assert!(parse_attrs(&bytes).count() <= bytes.len() / 4);
         }
     }

@@ -8,13 +8,14 @@
 //!   chain ... { A @guarded A != @open drop }   chain output { likewise }
 //! }                                          }
 //! ```
-//! A is the destination of incoming packets and the source of outgoing ones. Two rules before each
-//! drop handle the addresses in `refused`. One sends the client a TCP reset or an ICMP error. The
-//! other lets that reply out, although its source address is shut.
+//! A is the destination address of incoming packets and the source address of outgoing ones. In the
+//! inet table, two rules before each drop handle the addresses in `refused`. For incoming packets,
+//! they send the client a TCP reset or an ICMP error. For outgoing packets, they let these replies
+//! out, although the source address is shut.
 //!
-//! The first hook comes before connection tracking and address translation, and the last hook after
-//! them. So a translated flow is gated by the address on the wire. Attribute numbers are those of
-//! `linux/netfilter/nf_tables.h`.
+//! With `TrafficScope::All`, the first chain runs before connection tracking and address
+//! translation, and the last chain after them. So a translated flow is gated by the address on the
+//! wire. Attribute numbers are those of `linux/netfilter/nf_tables.h`.
 
 use crate::gate::TrafficScope;
 use crate::netlink::{
@@ -70,12 +71,13 @@ pub(crate) fn open_set_name(v6: bool) -> &'static str {
     if v6 { "open6" } else { "open4" }
 }
 
-/// The set of addresses whose clients get a rejection while they are shut.
+/// Names the set of addresses that have `ShutPolicy::Reject`.
 pub(crate) fn refused_set_name(v6: bool) -> &'static str {
     if v6 { "refused6" } else { "refused4" }
 }
 
-/// The name of the set whose presence shows that this layout is completely installed.
+/// Names an empty set that is created together with the table. The name encodes the version and
+/// scope of the rules, so a later process can tell whether it may adopt the table.
 pub(crate) fn marker_set_name(table: TableFamily, scope: TrafficScope) -> &'static str {
     match (table, scope) {
         (TableFamily::Inet, TrafficScope::All) => "layout2-everything",
@@ -94,7 +96,7 @@ pub(crate) struct BatchSeqs {
 /// Builds an nf_tables transaction, which the kernel applies atomically.
 pub(crate) struct Batch<'a> {
     builder: &'a mut MessageBuilder,
-    /// The operations are numbered consecutively after this number.
+    /// The sequence number of the `BATCH_BEGIN` message. The operations get the numbers after it.
     pub(crate) envelope_seq: u32,
     pub(crate) last_seq: u32,
 }
@@ -106,8 +108,9 @@ impl<'a> Batch<'a> {
         Self { builder: out, envelope_seq: seq, last_seq: seq }
     }
 
-    /// Makes the batch fail with `ERESTART` in any other generation. Call it before adding
-    /// operations.
+    /// Makes the batch fail with `ERESTART` unless the kernel's transaction counter still equals
+    /// `generation`. Call this before adding operations, because it extends the `BATCH_BEGIN`
+    /// message.
     pub(crate) fn require_generation(&mut self, generation: u32) {
         self.builder.put_be32(1, generation);
     }
@@ -199,8 +202,9 @@ impl<'a> Batch<'a> {
         self.builder.put_str(7, "filter");
     }
 
-    /// Appends `A @guarded A != @open counter drop` for one IP family. Other actions match
-    /// `@refused` instead of `@guarded`.
+    /// Appends a rule for one IP family. The rule applies `action` if the address in `field` is not
+    /// in the `open` set, but is in the `guarded` set (for a drop) or the `refused` set (for other
+    /// actions).
     fn add_rule(
         &mut self,
         table: TableFamily,
@@ -235,7 +239,8 @@ impl<'a> Batch<'a> {
         });
     }
 
-    /// Also renews existing elements. `timeout` is only valid for sets with the timeout flag.
+    /// On Linux 6.12 and later, this also updates the expiry of existing elements. `timeout` is
+    /// only valid for sets with the timeout flag.
     pub(crate) fn add_elements(
         &mut self,
         table: TableFamily,
@@ -285,7 +290,8 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// Changes the ruleset's generation and nothing else, also while the gate's tables are missing.
+/// Creates and deletes a scratch table, only to increment the kernel's transaction counter (the
+/// ruleset's generation). This works even while the gate's tables are missing.
 pub(crate) fn bump_generation(batch: &mut Batch<'_>) {
     for (op, flags) in [(NftOperation::NewTable, NLM_F_CREATE), (NftOperation::DelTable, 0)] {
         batch.start_operation(op, flags, TableFamily::Inet);
@@ -474,7 +480,8 @@ fn address_offset_and_len(table: TableFamily, v6: bool, field: AddressField) -> 
         (TableFamily::Inet, false, AddressField::Destination) => (16, 4),
         (TableFamily::Inet, true, AddressField::Source) => (8, 16),
         (TableFamily::Inet, true, AddressField::Destination) => (24, 16),
-        (TableFamily::Arp, _, AddressField::Source) => (14, 4), // sender address of Ethernet and IPv4
+        // These offsets apply to ARP for IPv4 over Ethernet.
+        (TableFamily::Arp, _, AddressField::Source) => (14, 4),
         (TableFamily::Arp, _, AddressField::Destination) => (24, 4),
     }
 }

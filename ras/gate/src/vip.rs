@@ -1,8 +1,9 @@
 //! Puts the service address on an interface, and tells the neighbours that it has moved.
 //!
-//! The address has a lifetime in the kernel, so it disappears if the agent dies. That lifetime
-//! counts in whole seconds and ends late, for IPv4 by up to a third of a second. So it is rounded
-//! up, and safety relies on the gate: the address may linger, but its traffic does not pass.
+//! The address has a lifetime in the kernel, so it disappears if the agent dies. That lifetime is
+//! too coarse to enforce a lease: it is rounded up to whole seconds, and the kernel removes an IPv4
+//! address up to a third of a second late. Safety therefore relies on the gate, which blocks the
+//! traffic of an address that lingers.
 //!
 //! The caller sends the announcements at [`ANNOUNCE_SCHEDULE`] after opening; nothing here waits.
 //! They go through a packet socket and bypass the gate, so send them only while the gate is open.
@@ -19,8 +20,8 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 use thiserror::Error;
 
-/// Delays from the opening of the gate. Announcements are repeated, because the first may be lost
-/// and switches may be slow.
+/// When to announce an address, measured from the opening of the gate. Announcements are repeated,
+/// because the first may be lost and switches may be slow.
 pub const ANNOUNCE_SCHEDULE: [Duration; 4] = [
     Duration::ZERO,
     Duration::from_millis(100),
@@ -212,7 +213,9 @@ impl VipManager {
         out.put_attr(1, bytes); // IFA_ADDRESS
         out.put_attr(2, bytes); // IFA_LOCAL
         if let Some(lifetime_secs) = lifetime_secs {
-            let mut cache_info = [0u8; 16]; // preferred, valid, two stamps that the kernel fills
+            // `struct ifa_cacheinfo`: the preferred lifetime, the valid lifetime, and two
+            // timestamps that the kernel fills in.
+            let mut cache_info = [0u8; 16];
             cache_info[..4].copy_from_slice(&lifetime_secs.to_ne_bytes());
             cache_info[4..8].copy_from_slice(&lifetime_secs.to_ne_bytes());
             out.put_attr(6, &cache_info); // IFA_CACHEINFO
@@ -257,7 +260,7 @@ pub fn permanent_addresses() -> Result<BTreeSet<IpAddr>, VipError> {
         if let Some(([_, _, flags, scope, ..], attributes)) = message.body.split_first_chunk::<8>()
             && flags & IFA_F_PERMANENT != 0
             && *scope != RT_SCOPE_LINK
-            // IFA_LOCAL, or else IFA_ADDRESS
+            // Attribute 2 is `IFA_LOCAL`. If it is absent, use attribute 1, `IFA_ADDRESS`.
             && let Some(bytes) = find_attr(attributes, 2).or_else(|| find_attr(attributes, 1))
         {
             addresses.extend(<[u8; 4]>::try_from(bytes).map(IpAddr::from));
@@ -280,7 +283,8 @@ fn build_gratuitous_arp(mac: [u8; 6], address: Ipv4Addr, operation: u8) -> [u8; 
     frame
 }
 
-/// RFC 4861 section 7.2.6: unsolicited, override, to all nodes, with the link-layer address.
+/// Builds an Ethernet frame with an unsolicited advertisement to all nodes (RFC 4861 section
+/// 7.2.6). Its Override flag makes neighbours replace their cached link-layer address with `mac`.
 fn build_neighbour_advertisement(mac: [u8; 6], address: Ipv6Addr) -> [u8; 86] {
     let all_nodes = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
     let mut frame = [0u8; 86];
@@ -292,7 +296,7 @@ fn build_neighbour_advertisement(mac: [u8; 6], address: Ipv6Addr) -> [u8; 86] {
     frame[22..38].copy_from_slice(&address.octets());
     frame[38..54].copy_from_slice(&all_nodes.octets());
     frame[54] = 136;
-    frame[58] = 0x20; // override
+    frame[58] = 0x20; // the Override flag
     frame[62..78].copy_from_slice(&address.octets());
     frame[78..80].copy_from_slice(&[2, 1]); // target link-layer address, 8 bytes
     frame[80..86].copy_from_slice(&mac);

@@ -1,5 +1,6 @@
-//! The gate in real network namespaces, with probes every millisecond.
-#![allow(clippy::unwrap_used)] // all of it is test code
+//! Tests the gate in real network namespaces, with a client that sends a UDP probe every
+//! millisecond.
+#![allow(clippy::unwrap_used)] // A panic in a helper only fails the test.
 
 mod lab;
 
@@ -29,7 +30,7 @@ fn install_gate(options: GateOptions, addresses: &[&str]) -> Gate {
     gate
 }
 
-/// Returns `a - b` for two times in nanoseconds.
+/// Returns `a - b` in milliseconds. Both arguments are in nanoseconds.
 fn difference_ms(a: u64, b: u64) -> f64 {
     (a.cast_signed() - b.cast_signed()) as f64 / NANOS_PER_MS as f64
 }
@@ -302,7 +303,8 @@ fn address_replies_to_arp_only_while_open() {
     let mut gate = lab.run_in_holder(|| install_gate(GateOptions::default(), &[SERVICE_V4]));
     let (state, answered) = neighbour();
     assert!(!state.contains("lladdr") && answered == 0, "{state}");
-    // The socket belongs to the holder's namespace wherever the calling thread is.
+    // This call needs no `run_in_holder`, because the gate's socket stays in the namespace in which
+    // it was opened.
     gate.renew(parse_ip(SERVICE_V4), Deadline::after(Duration::from_mins(1))).unwrap();
     let (state, answered) = neighbour();
     assert!(state.contains("lladdr") && answered > 0, "{state}");
@@ -490,7 +492,8 @@ fn forwarded_traffic_is_gated_unless_scope_is_host_only() {
         return;
     }
     let lab = NamespacePair::new();
-    let inner = NamespacePair::new(); // the holder of `lab` routes to this client
+    // The client namespace of this second pair acts as a backend behind the holder of `lab`.
+    let inner = NamespacePair::new();
     let (h, c, backend) = (&lab.holder_ns, &lab.client_ns, &inner.client_ns);
     run_shell(&format!(
         "ip -n {h} link add inner type veth peer name inner netns {backend}
@@ -561,8 +564,9 @@ fn vip_expires_after_its_lifetime() {
         let mut vip = VipManager::open().unwrap();
         let link = vip.find_link("veth0").unwrap();
         let (ipv4, ipv6) = (parse_ip("10.99.0.200"), parse_ip("fd99::200"));
+        // The first iteration adds the addresses, and the second renews them.
         for _ in 0..2 {
-            vip.add_address(link, ipv4, 32, Duration::from_millis(1500)).unwrap(); // set, then renewed
+            vip.add_address(link, ipv4, 32, Duration::from_millis(1500)).unwrap();
             vip.add_address(link, ipv6, 128, Duration::from_millis(1500)).unwrap();
         }
         let text = show();

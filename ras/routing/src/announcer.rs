@@ -1,4 +1,5 @@
-//! The running sessions of one backend.
+//! The `Announcer`, which gives the built-in speakers and the routing daemons one interface for
+//! changing and querying routes.
 
 use tierce_bgp::{BgpTerm, IpNet, SpeakerGroup};
 use tierce_ospf::{OspfTerm, Speaker, SpeakerHandle};
@@ -14,9 +15,9 @@ use crate::status::RouteStatus;
 /// Our own speakers accept a change at once, but a daemon can hang or fail. So a caller chooses one
 /// of two pairs of methods, and does not mix them:
 ///
-/// - [`Self::request_advertisement`] and [`Self::status`] never wait, so they are safe on the
-///   lease's path. A task retries until the daemon accepts the change, and restores routes that it
-///   loses.
+/// - [`Self::request_advertisement`] and [`Self::status`] never wait, so they cannot delay a lease
+///   renewal. A background task retries until the daemon accepts the change, and restores routes
+///   that the daemon loses.
 /// - [`Self::apply`] and [`Self::probe`] wait for the daemon until a deadline. Nothing is retried
 ///   afterwards, so an action that has reported a failure is not repeated by surprise.
 #[derive(Debug)]
@@ -68,8 +69,9 @@ impl Announcer {
         Ok(announcer)
     }
 
-    /// Takes responsibility for a prefix without changing it. If an earlier process has left its
-    /// route in a daemon, and no request follows within a minute, the route is withdrawn.
+    /// Takes responsibility for `prefix` without changing its route. An earlier process may have
+    /// left that route in a routing daemon, so it is withdrawn unless `request_advertisement` is
+    /// called for the prefix within a minute.
     ///
     /// # Errors
     ///
@@ -83,7 +85,8 @@ impl Announcer {
         Ok(())
     }
 
-    /// Changes a prefix in place, without waiting. A daemon's errors appear in the status.
+    /// Replaces the advertisement of `prefix`, without waiting for the backend. A routing daemon's
+    /// errors appear later in `status`.
     ///
     /// # Errors
     ///
@@ -125,7 +128,8 @@ impl Announcer {
         }
     }
 
-    /// Changes prefixes in place, and waits until a daemon has confirmed the change.
+    /// Replaces the advertisement of each prefix. If the backend is a routing daemon, waits until
+    /// it has confirmed the change.
     ///
     /// # Errors
     ///

@@ -13,7 +13,8 @@ pub enum Advertisement {
     /// The routers have no route to this site.
     #[default]
     Withdrawn,
-    /// The route loses against every holder. Only BGP can express this.
+    /// The route is announced with the worst metric, so that routers prefer the holder's route.
+    /// Only BGP supports this.
     Standby,
     /// This site holds the ticket in this term. A newer term gives a better metric.
     Holder(u64),
@@ -109,9 +110,11 @@ impl Backend {
 pub struct DaemonConfig {
     pub daemon: Daemon,
     pub protocol: RoutingProtocol,
-    /// The term with the worst metric.
+    /// Metrics count down from this term: it gets the highest (worst) metric, and each newer term
+    /// gets a lower one. It must be the same at all sites.
     pub base_term: u64,
-    /// A route takes the first address of its family. Without one, the daemon chooses.
+    /// Each route uses the first of these addresses that is in its prefix's family (IPv4 or IPv6).
+    /// If there is none, the daemon chooses the next hop.
     pub next_hops: Vec<IpAddr>,
     pub communities: Vec<u32>,
 }

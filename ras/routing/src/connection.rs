@@ -31,7 +31,8 @@ impl LazyConnection {
         routes: &[(IpNet, Option<Route>)],
         deadline: Instant,
     ) -> Result<(), RouterError> {
-        // A daemon that is down would otherwise learn these routes again when it starts.
+        // Remove the kernel routes of withdrawn prefixes before connecting, which may fail. A
+        // daemon that is down now would otherwise import them from the kernel when it starts.
         for (prefix, _) in routes.iter().filter(|(_, route)| route.is_none()) {
             self.daemon.remove_kernel_route(*prefix)?;
         }

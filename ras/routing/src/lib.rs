@@ -4,9 +4,10 @@
 //! speaker, or a routing daemon that already runs. The caller only names the [`Advertisement`].
 //! [`preflight()`] tests a backend before a ticket depends on it.
 //!
-//! The backend matters when the process dies. Our own sessions die with it, and the routers drop
-//! the route. A daemon keeps announcing. Safety depends on neither: the gate keeps two sites apart,
-//! and a newer term overrules an older one.
+//! The backends behave differently when this process dies. The sessions of the built-in speakers
+//! die with it, so the routers drop the route, whereas a routing daemon keeps announcing it. Both
+//! are safe: the gate stops traffic to a site whose lease has expired, and routers prefer the route
+//! with the newer term.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]

@@ -30,7 +30,8 @@ pub async fn preflight(
         Backend::Daemon(config) => {
             let mut router = Router::open(config.daemon.clone(), deadline).await?;
             let findings = router.preflight(prefix, deadline).await?;
-            // The findings may explain why the neighbours cannot be listed, so they must survive.
+            // If this query fails, report that as a diagnostic instead of returning early, because
+            // `findings` may explain the failure.
             let report = router.query_exports(prefix, deadline).await;
             let error = report.as_ref().err().map(|error| Diagnostic::new(Grade::Bad, error));
             let mut status = RouteStatus::from_daemon(report.unwrap_or_default(), &findings);
@@ -44,7 +45,7 @@ async fn preflight_bgp(configs: &[SpeakerConfig], prefix: IpNet, deadline: Insta
     let mut status = RouteStatus::default();
     for config in configs {
         let findings = tierce_bgp::preflight(config, prefix, deadline.into_std()).await;
-        let is_up = findings.iter().any(|finding| matches!(finding, Anomaly::Ready { .. }));
+        let is_up = findings.iter().any(|finding| matches!(finding, Anomaly::SessionReady { .. }));
         let (session, severity) = if is_up {
             (SessionState::Up(None), Grade::Weak)
         } else {
@@ -69,7 +70,7 @@ async fn preflight_ospf(
     let is_adjacent = |status: &SpeakerStatus| {
         status.neighbours.values().any(|neighbour| neighbour.state == NeighbourState::Full)
     };
-    // After a timeout, the status shows the state that each neighbour has reached.
+    // A timeout is not an error here: the status read below shows how far each neighbour got.
     let _ = timeout_at(deadline, updates.wait_for(is_adjacent)).await;
     let mut status = RouteStatus::from_ospf(&updates.borrow(), prefix);
     speaker.shutdown().await;

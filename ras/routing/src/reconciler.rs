@@ -1,8 +1,9 @@
 //! Keeps the routes of a routing daemon in the desired state.
 //!
-//! A task sends each change at once, over an open connection. An unreachable daemon does not keep a
-//! service down; it is updated when it returns. A restarted daemon has forgotten its routes, so the
-//! task keeps checking what the daemon's neighbours have received.
+//! A background task sends each change at once, over a connection that it keeps open. If the daemon
+//! is unreachable, the service still starts, and the task retries until the daemon returns. A
+//! restarted daemon has forgotten its routes, so the task also checks periodically what the daemon
+//! exports to its neighbours.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,13 +15,14 @@ use tokio::time::{Instant, sleep_until};
 use crate::connection::LazyConnection;
 use crate::status::{Diagnostic, RouteStatus};
 
-/// Daemons answer within milliseconds.
+/// Generous, because a healthy daemon answers within milliseconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Must exceed the 60 ms for which FRR batches updates.
 const POST_UPDATE_CHECK_DELAY: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// A restarted agent has its tickets back within this time.
+/// How long a route left by an earlier process may stay before it is withdrawn. That is enough for
+/// a restarted agent to regain its tickets and request their routes again.
 const ADOPTION_TIMEOUT: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Debug, PartialEq)]
@@ -34,7 +36,7 @@ enum DesiredRoute {
 type DesiredRoutes = BTreeMap<IpNet, DesiredRoute>;
 
 #[derive(Clone, Debug, Default)]
-struct Observation {
+struct DaemonObservation {
     error: Option<RouterError>,
     routes: BTreeMap<IpNet, RouteStatus>,
 }
@@ -42,26 +44,26 @@ struct Observation {
 /// Dropping this handle ends the task. The task connects only once it has a prefix.
 #[derive(Debug)]
 pub(crate) struct Reconciler {
-    targets: watch::Sender<DesiredRoutes>,
-    observation: watch::Receiver<Observation>,
+    desired_routes: watch::Sender<DesiredRoutes>,
+    observation: watch::Receiver<DaemonObservation>,
 }
 
 impl Reconciler {
     pub(crate) fn spawn(daemon: Daemon) -> Self {
         let (targets, changes) = watch::channel(DesiredRoutes::new());
-        let (publisher, observation) = watch::channel(Observation::default());
+        let (publisher, observation) = watch::channel(DaemonObservation::default());
         let task = ReconcilerTask {
             connection: LazyConnection::new(daemon),
             applied: BTreeMap::new(),
-            observation: Observation::default(),
+            observation: DaemonObservation::default(),
             next_check_at: Instant::now(),
         };
         tokio::spawn(task.run(changes, publisher));
-        Self { targets, observation }
+        Self { desired_routes: targets, observation }
     }
 
     pub(crate) fn adopt(&self, prefix: IpNet) {
-        self.targets.send_if_modified(|targets| {
+        self.desired_routes.send_if_modified(|targets| {
             let is_new = !targets.contains_key(&prefix);
             targets
                 .entry(prefix)
@@ -72,7 +74,7 @@ impl Reconciler {
 
     pub(crate) fn set_route(&self, prefix: IpNet, route: Option<Route>) {
         let target = DesiredRoute::Route(route);
-        self.targets
+        self.desired_routes
             .send_if_modified(|targets| targets.insert(prefix, target.clone()) != Some(target));
     }
 
@@ -90,7 +92,7 @@ struct ReconcilerTask {
     connection: LazyConnection,
     /// The routes and withdrawals that the daemon has confirmed.
     applied: BTreeMap<IpNet, Option<Route>>,
-    observation: Observation,
+    observation: DaemonObservation,
     next_check_at: Instant,
 }
 
@@ -98,12 +100,13 @@ impl ReconcilerTask {
     async fn run(
         mut self,
         mut changes: watch::Receiver<DesiredRoutes>,
-        publisher: watch::Sender<Observation>,
+        publisher: watch::Sender<DaemonObservation>,
     ) {
         loop {
             let targets = changes.borrow_and_update().clone();
-            let mut result = self.apply_targets(&targets, &changes).await;
-            // A check occupies the same connection for a while, so a change goes first.
+            let mut result = self.apply_desired_routes(&targets, &changes).await;
+            // Verifying the routes occupies the daemon connection for a while, so skip it while a
+            // route change is waiting.
             if result.is_ok()
                 && !targets.is_empty()
                 && Instant::now() >= self.next_check_at
@@ -141,7 +144,7 @@ impl ReconcilerTask {
     }
 
     /// Tries each prefix, so that a refused one does not block the others. Returns the first error.
-    async fn apply_targets(
+    async fn apply_desired_routes(
         &mut self,
         targets: &DesiredRoutes,
         changes: &watch::Receiver<DesiredRoutes>,
@@ -156,14 +159,16 @@ impl ReconcilerTask {
             if self.applied.get(prefix) == Some(&route) {
                 continue;
             }
-            // An interrupted update leaves the state unknown, so the next target is always sent.
+            // A failed update leaves the daemon's route unknown. Forget the confirmed route first,
+            // so that the comparison above cannot skip the next update.
             self.applied.remove(prefix);
             let deadline = Instant::now() + REQUEST_TIMEOUT;
             if let Err(error) =
                 self.connection.apply_routes(&[(*prefix, route.clone())], deadline).await
             {
                 result = result.and(Err(error));
-                // The failure may have taken seconds, and outdated targets must not be sent.
+                // The failed request may have taken seconds. If the desired routes have changed
+                // meanwhile, stop rather than send outdated ones.
                 if changes.has_changed().unwrap_or(true) {
                     break;
                 }
@@ -181,7 +186,8 @@ impl ReconcilerTask {
             let router = self.connection.get_or_connect(deadline).await?;
             let report = router.query_exports(*prefix, deadline).await?;
             let findings = router.preflight(*prefix, deadline).await?;
-            // A withdrawal is not repeated: the prefix may have another owner by now.
+            // Only announcements are repaired. Repeating a withdrawal could remove a route that
+            // another program has announced since.
             if let DesiredRoute::Route(Some(route)) = target
                 && report.count_peers_up() > 0
                 && report.count_peers_with_metric(route.metric) == 0

@@ -30,11 +30,12 @@ pub struct Peer {
 /// The `Display` form is shown to operators.
 #[derive(Clone, Debug)]
 pub enum SessionState {
-    /// The first attempt has not ended yet.
+    /// The first connection attempt is still in progress.
     Connecting,
-    /// The session is down. Only our BGP speaker knows the reason.
+    /// Holds the reason if the backend is the built-in BGP speaker. Routing daemons report none.
     Down(Option<DownReason>),
-    /// The session works. Only our BGP speaker knows the role that it has sent.
+    /// Holds the role (holder, standby or draining) in which the built-in BGP speaker has sent the
+    /// prefix. `None` if it has not sent the prefix, or if the backend is a routing daemon.
     Up(Option<Role>),
     /// A neighbour of our OSPF speaker.
     Ospf {
@@ -83,7 +84,8 @@ impl Peer {
         )
     }
 
-    /// Returns false for another host on an OSPF link, which learns from the designated router.
+    /// Returns false for an OSPF neighbour in state 2-Way. Such a neighbour gets its routes from
+    /// the designated router, not from this host.
     pub fn exchanges_routes(&self) -> bool {
         !matches!(self.session, SessionState::Ospf { state: NeighbourState::TwoWay, .. })
     }

@@ -221,8 +221,9 @@ impl Agent for BgpAgent {
         Ok(Health::Running)
     }
 
-    /// After a successful stop, none of our routes is left. The sessions have ended with the
-    /// process, and we never open one to a router that would keep the route (graceful restart).
+    /// A successful stop leaves no route behind. The built-in speaker's sessions end with the
+    /// keeper process, and it refuses routers that would keep its routes for a graceful restart.
+    /// With a routing daemon, the routes are withdrawn explicitly.
     async fn stop(&self, call: &AgentCall) -> Result<()> {
         self.routes.stop(call).await?;
         if call.is_promotable {
@@ -242,7 +243,7 @@ impl Agent for BgpAgent {
         if let Backend::Daemon(config) = &self.routes.backend {
             return self.routes.check_daemon(call, &config.daemon).await;
         }
-        let backend = backend_with_key(&self.routes.backend, call)?;
+        let backend = backend_with_auth_key(&self.routes.backend, call)?;
         let status = preflight(&backend, self.routes.prefixes[0], call.deadline).await?;
         let Some(problem) = status.diagnostics.into_iter().find(|d| d.grade != Grade::Good) else {
             return Ok(());
@@ -272,17 +273,19 @@ impl Agent for BgpAgent {
                 "the speaker does not run; no route is left",
             ));
         }
-        // A router that cannot be reached now has lost the old route anyway.
+        // Do not wait for the routers to get the standby route: a router whose session is down has
+        // already dropped the old route.
         keeper.send(Command::StandBy).await.map(drop)
     }
 
     async fn run_background(&self, call: &AgentCall, _: Action) -> Result<()> {
-        self.routes.run_keeper(call, backend_with_key(&self.routes.backend, call)).await
+        self.routes.run_keeper(call, backend_with_auth_key(&self.routes.backend, call)).await
     }
 }
 
-/// Returns `backend` unchanged unless it is native and `md5_keyfile` is set.
-fn backend_with_key(backend: &Backend, call: &AgentCall) -> Result<Backend> {
+/// Adds the TCP MD5 key from `md5_keyfile` to each built-in speaker. Returns `backend` unchanged if
+/// it is a routing daemon, or if that parameter is unset.
+fn backend_with_auth_key(backend: &Backend, call: &AgentCall) -> Result<Backend> {
     let (Backend::Bgp(configs), Some(file)) = (backend, call.raw_param("md5_keyfile")) else {
         return Ok(backend.clone());
     };

@@ -140,7 +140,9 @@ impl Agent for DnsAgent {
     async fn start(&self, call: &AgentCall) -> Result<Health> {
         let term = match cluster::resolve_term(call).await? {
             Some(term) => DnsTerm(term),
-            None => self.next_term(query_primary(&self.0, call.deadline).await?.fence.as_ref())?,
+            None => {
+                self.fallback_term(query_primary(&self.0, call.deadline).await?.fence.as_ref())?
+            }
         };
         self.write_records(call, term).await?;
         // All nodes of this site see the same DNS records, so a local file marks the node that
@@ -159,7 +161,8 @@ impl Agent for DnsAgent {
         let mut warnings = Vec::new();
         match query_primary(&self.0, deadline).await {
             Ok(served) => self.verify_records(served.fence.as_ref(), &served.addresses, term)?,
-            // Other servers serve the name too, and there is no sign that it has changed.
+            // An unreachable primary is only a warning, because the secondaries still serve the
+            // name and nothing suggests that its records have changed.
             Err(error) => warnings.push(error.to_string()),
         }
         if call.check_level >= 10 {
@@ -217,10 +220,11 @@ impl DnsAgent {
         Ok(())
     }
 
-    /// Without a ticket's term, the last start wins. Its term is one more than the record's, unless
-    /// this site wrote the record. Two simultaneous starts get the same term, and the name server
-    /// accepts one.
-    fn next_term(&self, fence: Option<&FenceRecord>) -> Result<DnsTerm> {
+    /// Chooses a term when no ticket or parameter supplies one, so that the site that starts last
+    /// wins. The result is the fence record's term plus one, or the same term if this site wrote
+    /// the record. Two simultaneous starts choose the same term, and the name server accepts only
+    /// one.
+    fn fallback_term(&self, fence: Option<&FenceRecord>) -> Result<DnsTerm> {
         let next = match fence {
             None => Some(1),
             Some(fence) if fence.site == self.0.site => Some(fence.term.0),
@@ -259,9 +263,9 @@ impl DnsAgent {
 impl From<DnsError> for Failure {
     fn from(error: DnsError) -> Self {
         let code = match error {
-            // The whole site is overruled, so retries are useless until the next grant. The code
-            // for bad parameters would ban the resource from every node until somebody cleans up,
-            // even after that grant. This code costs each node one attempt that changes nothing
+            // Another site owns the name, so retries at this site are useless until the next grant.
+            // `NotConfigured` would ban the resource from every node until an operator cleans up,
+            // even after that grant. `PermissionDenied` only costs each node one harmless attempt
             // (docs/decisions/0010-a-monitor-may-extend-a-lease.md).
             DnsError::Superseded { .. } | DnsError::TermConflict { .. } => {
                 OcfCode::PermissionDenied

@@ -68,7 +68,6 @@ impl Agent for DrainAgent {
 
     async fn stop(&self, call: &AgentCall) -> Result<()> {
         let keeper = self.bgp_keeper(call);
-        // If nothing is drained, there is nothing to undo.
         if keeper.is_running()? && keeper.send(Command::Status).await?.is_draining {
             keeper.send(Command::SetDraining(false)).await?;
         }

@@ -63,7 +63,7 @@ machine resumes with the rest of its lease intact, so fencing has to cover that 
 
 pub(crate) struct GateAgent {
     addresses: Vec<IpAddr>,
-    when_shut: ShutPolicy,
+    shut_policy: ShutPolicy,
     lease: Option<Duration>,
 }
 
@@ -82,7 +82,7 @@ impl Agent for GateAgent {
         }
         let when_shut =
             if call.bool_param("reject")? { ShutPolicy::Reject } else { ShutPolicy::Drop };
-        Ok(Self { addresses, when_shut, lease: lease::parse_param(call)? })
+        Ok(Self { addresses, shut_policy: when_shut, lease: lease::parse_lease_param(call)? })
     }
 
     async fn start(&self, call: &AgentCall) -> Result<Health> {
@@ -103,7 +103,8 @@ impl Agent for GateAgent {
     }
 
     async fn monitor(&self, call: &AgentCall) -> Result<Health> {
-        // A reload of the firewall is no reason to restart the service. A probe changes nothing.
+        // Restore gate rules that a firewall reload has removed, so that the service need not
+        // restart. Only recurring monitors do this, because a probe must not change anything.
         if call.monitor_interval.is_some() {
             Repairer::new(IntentStore::new(&call.state_dir)).repair()?;
         }
@@ -164,8 +165,8 @@ impl GateAgent {
         }
     }
 
-    /// Protects all addresses before it calls `work`. Holds a file lock, because the gate's setup
-    /// and self-test take several steps.
+    /// Installs the gate and puts all addresses behind it before it calls `work`. Holds a file lock
+    /// throughout, because these steps must not interleave with those of another agent.
     async fn with_gate(
         &self,
         call: &AgentCall,
@@ -179,7 +180,7 @@ impl GateAgent {
         let mut gate = Gate::install_with_intents(IntentStore::new(&call.state_dir))?;
         for address in &self.addresses {
             gate.protect(*address)?;
-            gate.set_shut_policy(*address, self.when_shut)?;
+            gate.set_shut_policy(*address, self.shut_policy)?;
         }
         work(&mut gate).map_err(Failure::from)
     }

@@ -1,8 +1,8 @@
-//! The agents. Each has meta-data, validated parameters, and its actions.
+//! The OCF resource agents, and the dispatch of actions to them.
 //!
 //! `start` and `stop` are idempotent. `monitor` reports the state and changes nothing, except that
-//! it extends a lease (`lease.rs`). An agent does not advertise an action that it does not support,
-//! and says so if it is called with one.
+//! it extends a lease (`lease.rs`). An agent's metadata lists only the actions that it supports;
+//! any other action fails as unimplemented.
 
 pub(crate) mod bgp;
 pub(crate) mod ctdb;

@@ -165,9 +165,10 @@ impl Agent for OspfAgent {
         if let Backend::Daemon(config) = &self.routes.backend {
             return self.routes.check_daemon(call, &config.daemon).await;
         }
-        // An adjacency can take longer than this action, so only the socket is tested.
+        // Forming an adjacency can take longer than this action's timeout, so only test that a
+        // speaker can be started on the interface.
         if !KeeperClient::for_current_resource(call).is_running()?
-            && let Backend::Ospf(config) = backend_with_key(&self.routes.backend, call)?
+            && let Backend::Ospf(config) = backend_with_auth_key(&self.routes.backend, call)?
         {
             Speaker::spawn(config).map_err(AnnounceError::from)?.kill();
         }
@@ -179,7 +180,7 @@ impl Agent for OspfAgent {
     }
 
     async fn run_background(&self, call: &AgentCall, _: Action) -> Result<()> {
-        self.routes.run_keeper(call, backend_with_key(&self.routes.backend, call)).await
+        self.routes.run_keeper(call, backend_with_auth_key(&self.routes.backend, call)).await
     }
 }
 
@@ -217,8 +218,9 @@ fn parse_speaker_config(call: &AgentCall) -> Result<OspfConfig> {
     Ok(config)
 }
 
-/// Returns `backend` unchanged unless it is native and `keyfile` is set.
-fn backend_with_key(backend: &Backend, call: &AgentCall) -> Result<Backend> {
+/// Adds the key from `keyfile` to the built-in speaker. Returns `backend` unchanged if it is a
+/// routing daemon, or if that parameter is unset.
+fn backend_with_auth_key(backend: &Backend, call: &AgentCall) -> Result<Backend> {
     let (Backend::Ospf(config), Some(file)) = (backend, call.raw_param("keyfile")) else {
         return Ok(backend.clone());
     };

@@ -1,12 +1,12 @@
 //! The actions that `bgp` and `ospf` share.
 //!
-//! A routing daemon keeps announcing a route after its client has died. So the agents check more
-//! than with their own sessions. A missing keeper counts as a failure, not as a clean stop. A
-//! stop withdraws the route itself and verifies that it is gone.
+//! A routing daemon keeps announcing a route after the keeper process that requested it has died.
+//! So with a daemon backend, the monitor fails if the keeper is gone but the route is still
+//! announced, and the stop action withdraws the route itself.
 //!
-//! If the daemon is gone too, its neighbours drop the route only if they do not keep it for a
-//! graceful restart. The start checks that. If they would keep it, the stop fails and the node has
-//! to be fenced.
+//! If the daemon has died too, its neighbours drop the route, unless they keep it for a graceful
+//! restart. The start action records whether they might. In that case, a stop that cannot reach the
+//! daemon fails, and the node has to be fenced.
 
 use tierce_bgp::BgpError;
 use tierce_ospf::OspfError;
@@ -24,7 +24,8 @@ use crate::limits::DAEMON_REQUEST_TIMEOUT;
 use crate::metadata::Parameter;
 use crate::{files, lease};
 
-/// Stays in the `route` state file until preflight has ruled out graceful restart.
+/// The content of the `route` state file while neighbours might keep the route after the daemon
+/// dies. `start` clears it once preflight has ruled out graceful restart.
 const MAY_OUTLIVE_DAEMON_MARKER: &str = "outlives its daemon";
 
 pub(crate) const SOCKET_PARAMETER: Parameter = Parameter::new(
@@ -108,7 +109,8 @@ impl RouteResource {
         min_peers: usize,
     ) -> Result<Self> {
         prefixes.iter().try_for_each(|prefix| backend.validate(*prefix))?;
-        let requirements = SessionRequirements { min_peers, lease: lease::parse_param(call)? };
+        let requirements =
+            SessionRequirements { min_peers, lease: lease::parse_lease_param(call)? };
         Ok(Self { backend, prefixes, requirements })
     }
 
@@ -116,8 +118,8 @@ impl RouteResource {
         matches!(self.backend, Backend::Daemon(_))
     }
 
-    /// Starts in the given role. Records for the stop whether a daemon's neighbours may keep the
-    /// route after the daemon ends.
+    /// Starts the keeper, and sends it `command`. With a daemon backend, also records whether
+    /// neighbours may keep the route after the daemon dies, which `stop` needs to know.
     pub(crate) async fn start(&self, call: &AgentCall, command: Command) -> Result<()> {
         KeeperClient::for_current_resource(call).start_in_role(command, self.requirements).await?;
         if self.uses_daemon() {
@@ -139,7 +141,8 @@ impl RouteResource {
         let open = async {
             let announcer = Announcer::connect(keyed_backend?, call.deadline).await?;
             if self.uses_daemon() {
-                files::write_state(&call.state_file("route"), MAY_OUTLIVE_DAEMON_MARKER)?; // `start` clears this after preflight
+                // `start` clears the marker once preflight has ruled out graceful restart.
+                files::write_state(&call.state_file("route"), MAY_OUTLIVE_DAEMON_MARKER)?;
             }
             Ok(announcer)
         };
@@ -220,7 +223,9 @@ impl From<AnnounceError> for Failure {
             }
             AnnounceError::Ospf(error) => match error {
                 OspfError::NotPermitted => OcfCode::PermissionDenied,
-                OspfError::Invalid { .. } | OspfError::BadPrefix { .. } => OcfCode::NotConfigured,
+                OspfError::InvalidConfig { .. } | OspfError::BadPrefix { .. } => {
+                    OcfCode::NotConfigured
+                }
                 _ => OcfCode::GenericError,
             },
             AnnounceError::Daemon(error) => match error {
@@ -228,7 +233,7 @@ impl From<AnnounceError> for Failure {
                 RouterError::MissingConfig { .. } | RouterError::Unsupported { .. } => {
                     OcfCode::NotInstalled
                 }
-                RouterError::Invalid { .. } => OcfCode::NotConfigured,
+                RouterError::InvalidInput { .. } => OcfCode::NotConfigured,
                 _ => OcfCode::GenericError,
             },
         };

@@ -97,7 +97,7 @@ impl Agent for VipAgent {
             address,
             nic,
             prefix_len: prefix_len.transpose()?,
-            lease: lease::parse_param(call)?,
+            lease: lease::parse_lease_param(call)?,
         })
     }
 
@@ -105,7 +105,8 @@ impl Agent for VipAgent {
         let (nic, prefix_len) = self.resolve_nic_and_prefix()?;
         let mut vip = self.assign_address(&nic, prefix_len)?;
         if let Err(error) = self.announce_address(&mut vip, &nic) {
-            // The address works. Neighbours that still know the old holder will find out later.
+            // The start still succeeds, because the address works. Neighbours that have cached the
+            // old holder's MAC address find this node when their entry expires.
             eprintln!("{} is set, but its neighbours were not notified: {error}", self.address);
             return Ok(Health::Running);
         }
@@ -121,7 +122,8 @@ impl Agent for VipAgent {
         let mut vip = VipManager::open()?;
         for assignment in assignments {
             let link = match vip.find_link(&assignment.nic) {
-                Err(VipError::NoInterface(_)) => continue, // the address vanished with its interface
+                // The interface has just been removed, and the address with it.
+                Err(VipError::NoInterface(_)) => continue,
                 link => link?,
             };
             vip.delete_address(link, self.address, assignment.prefix_len)?;
@@ -165,7 +167,8 @@ impl Agent for VipAgent {
         self.assign_address(&nic, prefix_len).map(drop)
     }
 
-    /// Repeats the announcements, as long as the address is still here.
+    /// Repeats the gratuitous ARP or neighbour advertisement according to `ANNOUNCE_SCHEDULE`, and
+    /// stops early if the address is removed.
     async fn run_background(&self, _: &AgentCall, _: Action) -> Result<()> {
         detach_session();
         let started_at = Instant::now();
@@ -197,7 +200,7 @@ impl VipAgent {
         vip.announce(link, self.address)
     }
 
-    /// The interfaces that have the address now. Loopback counts only if it was asked for, because
+    /// The interfaces that have the address now. Loopback counts only if `nic` names it, because
     /// nodes behind a load balancer always have the address there.
     fn current_assignments(&self) -> Result<Vec<AddressAssignment>> {
         let matches_nic = |assignment: &AddressAssignment| match &self.nic {
@@ -270,7 +273,8 @@ fn netmask_prefix_len(mask: IpAddr) -> u8 {
     address_to_bits(mask).count_ones() as u8
 }
 
-/// The family and leading bits of an address. A prefix of length 0 does not count as a network.
+/// Returns the address width in bits and the network bits, which are equal for two addresses of one
+/// network. Returns `None` if `prefix_len` is 0 or exceeds the width.
 fn network_id(address: IpAddr, prefix_len: u8) -> Option<(u8, u128)> {
     let width = address_bit_len(address);
     (1..=width)

@@ -1,9 +1,9 @@
 //! The keeper: a process that holds the routing sessions of one resource.
 //!
 //! A BGP or OSPF session needs a long-lived process, but an agent's action ends within seconds. So
-//! `start` leaves a copy of this program running (`AGENT keep`, see `serve`). All later actions are
-//! requests on its socket. The route depends on that process alone. If it dies for any reason, its
-//! sessions end and the routers drop the route at once.
+//! `start` leaves a copy of this program running (`AGENT keep`, see `serve`), and later actions
+//! send requests to its socket. If the keeper dies, the sessions of the built-in speakers end with
+//! it, and the routers drop the route.
 //!
 //! ```text
 //! start ─► keeper ─► Idle ─ Serve ─► Serving, Promoted ◄─► Standby
@@ -43,7 +43,8 @@ pub(crate) enum Command {
     StandBy,
     /// Warn routers that the route is about to go, or cancel the warning.
     SetDraining(bool),
-    /// Exit after this many milliseconds, unless this is repeated. `None`: never.
+    /// Exit after this many milliseconds, unless another `SetLease` arrives first. With `None`, run
+    /// until stopped.
     SetLease(Option<u64>),
     Status,
     Shutdown,
@@ -124,7 +125,8 @@ impl<'a> KeeperClient<'a> {
         let mut first_line = String::new();
         if let Some(stdout) = child.stdout.take() {
             let mut lines = BufReader::new(stdout.take(MAX_MESSAGE_BYTES as u64));
-            // Whatever has arrived by then is checked below, even if it is not a whole line.
+            // A timeout or read error needs no handling here: the match below fails unless "ready"
+            // has arrived.
             let _ = timeout_at(self.call.deadline, lines.read_line(&mut first_line)).await;
         }
         match first_line.trim() {
@@ -138,7 +140,8 @@ impl<'a> KeeperClient<'a> {
 
     /// Sends one command, and returns the keeper's state after it.
     pub(crate) async fn send(&self, command: Command) -> Result<KeeperStatus> {
-        // Another client's request may come first.
+        // Allow time for two requests, because the keeper serves one at a time and may be busy with
+        // another client.
         let timeout = self.call.deadline_within(KEEPER_REQUEST_TIMEOUT * 2) - Instant::now();
         tierce_rpc::call(&self.socket_path, command, timeout).await.map_err(|error| {
             Failure::generic(match error {
@@ -171,11 +174,13 @@ impl<'a> KeeperClient<'a> {
             return Ok(());
         }
         let graceful_deadline = Instant::now() + (self.call.deadline - Instant::now()) / 2;
-        let response = timeout_at(graceful_deadline, self.send(Command::Shutdown)).await; // the keeper may be frozen
+        // The timeout leaves time to kill a keeper that is frozen.
+        let response = timeout_at(graceful_deadline, self.send(Command::Shutdown)).await;
         if matches!(response, Ok(Ok(_))) && self.wait_for_exit(graceful_deadline).await? {
             return Ok(());
         }
-        // The pid is the keeper's for as long as the lock is held.
+        // Kill the recorded pid only while the lock is still held, because the pid may be reused
+        // once the keeper has exited.
         let pid =
             std::fs::read_to_string(&self.lock_path).ok().and_then(|text| text.trim().parse().ok());
         if let Some(pid) = pid.filter(|pid| *pid > 1)

@@ -38,7 +38,8 @@ impl KeeperClient<'_> {
         command: Command,
         requirements: SessionRequirements,
     ) -> Result<()> {
-        // Sessions may take longer than a lease to come up, and monitors only start after that.
+        // Extend the lease by the action's remaining time. The sessions may take longer than one
+        // lease to come up, and no monitor renews the lease until this action ends.
         let remaining = self.call.deadline - Instant::now();
         self.renew_lease(requirements.lease.map(|lease| lease + remaining)).await?;
         self.send(command).await?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nix::sys::stat::{Mode, umask};
 use tierce_routing::{Advertisement, Announcer, Backend, IpNet, Peer, Subject};
-use tierce_rpc::{Connection, Limits, Server};
+use tierce_rpc::{Connection, Server, ServerLimits};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -16,7 +16,7 @@ use crate::files;
 use crate::limits::{DAEMON_REQUEST_TIMEOUT, KEEPER_REQUEST_TIMEOUT, MAX_LEASE, MAX_MESSAGE_BYTES};
 use crate::process::detach_session;
 
-const RPC_LIMITS: Limits = Limits {
+const RPC_LIMITS: ServerLimits = ServerLimits {
     max_connections: 1,
     max_request_bytes: MAX_MESSAGE_BYTES,
     request_timeout: KEEPER_REQUEST_TIMEOUT,
@@ -60,12 +60,13 @@ struct ControlSocket {
     server: Server,
 }
 
-/// Also takes the lock by which clients tell that the keeper is alive, and writes the pid into its
-/// file.
+/// Also takes the file lock that tells clients that the keeper is alive, and writes the keeper's
+/// pid into the lock file.
 async fn open_control_socket(call: &AgentCall) -> Result<ControlSocket> {
     umask(Mode::from_bits_truncate(0o077));
     let path = call.state_file("pid");
-    // A client's liveness check may hold the lock for a moment.
+    // Wait for the lock instead of failing at once, because a client's liveness check may hold it
+    // for a moment.
     let lock = files::wait_for_lock(&path, call.deadline_within(KEEPER_REQUEST_TIMEOUT)).await?;
     let lock =
         lock.ok_or_else(|| Failure::generic("another keeper of this resource runs already"))?;
@@ -147,7 +148,8 @@ impl KeeperState<'_> {
         Ok(())
     }
 
-    /// Returns every neighbour. If there is none, one entry gives the backend's reason.
+    /// If there are no neighbours, or the backend cannot be queried, returns one placeholder entry
+    /// whose `diagnosis` says why.
     async fn probe_neighbours(&mut self) -> Vec<NeighbourStatus> {
         let deadline = Instant::now() + DAEMON_REQUEST_TIMEOUT;
         let label = self.backend.label();

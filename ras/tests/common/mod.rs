@@ -47,8 +47,8 @@ pub struct Node {
 #[derive(Debug)]
 pub struct CommandResult {
     pub exit_code: i32,
-    /// Standard output of a success, standard error of anything else.
-    pub output: String,
+    /// Standard output if the command exited with 0, and standard error otherwise.
+    pub stdout_or_stderr: String,
 }
 
 impl Node {
@@ -82,7 +82,9 @@ impl Node {
         self.path(file).display().to_string()
     }
 
-    /// Calls an agent as a manager does; the resource is named like its agent.
+    /// Calls an agent as a cluster manager does. The keys `instance`, `interval`, `timeout` and
+    /// `level` in `parameters` set the manager's own variables; all others are resource parameters.
+    /// The resource name defaults to `agent`.
     pub fn call_agent(
         &self,
         agent: &str,
@@ -113,10 +115,10 @@ impl Node {
         match self.machine.run(command) {
             Ok(out) => CommandResult {
                 exit_code: 0,
-                output: String::from_utf8_lossy(&out.stdout).into_owned(),
+                stdout_or_stderr: String::from_utf8_lossy(&out.stdout).into_owned(),
             },
             Err(RigError::ProgramFailed { exit_code: code, stderr: output, .. }) => {
-                CommandResult { exit_code: code.unwrap_or(-1), output }
+                CommandResult { exit_code: code.unwrap_or(-1), stdout_or_stderr: output }
             }
             Err(other) => panic!("{other}"),
         }
@@ -132,15 +134,15 @@ impl Node {
 
 impl CommandResult {
     #[track_caller]
-    pub fn assert_code(self, code: i32) -> String {
-        assert_eq!(self.exit_code, code, "{}", self.output);
-        self.output
+    pub fn assert_exit_code(self, code: i32) -> String {
+        assert_eq!(self.exit_code, code, "{}", self.stdout_or_stderr);
+        self.stdout_or_stderr
     }
 
     /// The exit code must equal `code`, and the reason must contain all `fragments`.
     #[track_caller]
     pub fn assert_exit_reason(self, code: i32, fragments: &[&str]) {
-        let output = self.assert_code(code);
+        let output = self.assert_exit_code(code);
         assert!(output.contains("ocf-exit-reason:"), "{output}");
         assert!(
             fragments.iter().all(|fragment| output.contains(fragment)),
@@ -165,7 +167,8 @@ pub fn attach_client(node: &Node) -> Namespace {
     client
 }
 
-/// The primary of the zone demo.test; it takes updates from this host.
+/// Starts BIND as the primary of the zone demo.test, and waits until it answers. It accepts
+/// unsigned updates from 127.0.0.1.
 pub fn start_name_server(node: &Node) -> ChildProcess {
     let dir = node.path("").display().to_string();
     let config = format!(
@@ -184,12 +187,17 @@ zone "demo.test" {{ type primary; file "demo.zone"; allow-update {{ 127.0.0.1; }
     node.write_file("demo.zone", zone);
     let named = node.spawn_daemon("/usr/sbin/named", &["-g", "-n", "1", "-c", &config]);
     let query = "dig +short +tries=1 +time=1 @127.0.0.1 demo.test SOA";
-    wait_for("named answers", WAIT_TIMEOUT, || node.run_shell(query).output.contains("hostmaster"));
+    wait_for("named answers", WAIT_TIMEOUT, || {
+        node.run_shell(query).stdout_or_stderr.contains("hostmaster")
+    });
     named
 }
 
 pub fn resolve_service_name(node: &Node) -> String {
-    node.run_shell("dig +short @127.0.0.1 www.demo.test A").assert_code(SUCCESS).trim().to_owned()
+    node.run_shell("dig +short @127.0.0.1 www.demo.test A")
+        .assert_exit_code(SUCCESS)
+        .trim()
+        .to_owned()
 }
 
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);

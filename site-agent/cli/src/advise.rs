@@ -1,7 +1,8 @@
-//! `tierce config advise`: lease times that fit the measured network.
+//! `tierce config advise`: recommends a timing profile for the measured network.
 //!
-//! A lease time that is too short moves a service because of a pause; one that is too long leaves
-//! it down. Both bounds follow from the slowest round trip that still counts as working.
+//! If the lease is too short, a slow network causes a needless takeover. If it is too long, a real
+//! takeover is late. So the advice is the fastest profile that tolerates the slowest normal round
+//! trip.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -19,7 +20,8 @@ use crate::format::format_duration;
 use crate::table::{Cell, Table, Tone};
 
 /// A round trip up to this many standard deviations above the mean counts as healthy. With a normal
-/// distribution, fewer than one in 30,000 is slower, and a failure takes three in a row.
+/// distribution, fewer than one in 30,000 is slower, and a lease is lost only after three slow ones
+/// in a row.
 const JITTER_MULTIPLIER: u32 = 4;
 /// Bounds `--rtt` and `--jitter`, far above any terrestrial link.
 const MAX_RTT_MS: u64 = 60_000;
@@ -81,7 +83,7 @@ fn worst_case_rtt(args: &AdviseArgs) -> Duration {
 #[derive(Debug, thiserror::Error)]
 enum ProfileMismatch {
     #[error("round trips of up to {} exceed its RTT_max = \
-         {}", format_exact_duration(*.max_rtt), format_exact_duration(*.limit))]
+         {}", format_exact_duration(*.needed), format_exact_duration(*.limit))]
     RttTooHigh { needed: Duration, limit: Duration },
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Unsafe(Vec<TimingViolation>),

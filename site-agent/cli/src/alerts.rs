@@ -1,4 +1,5 @@
-//! `tierce alerts`: the hooks of the agent, and the alert agents of this node's CIB.
+//! `tierce alerts`: lists or tests the programs that are notified of events. These are the
+//! `[[alert]]` hooks in agent.toml, and the alert agents in the CIB.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,8 @@ use crate::failure::Failure;
 use crate::table::{Cell, Table, Tone};
 use crate::{CliContext, local, node};
 
-/// Applies without `--timeout`. Long enough for all attempts of a hook that hangs.
+/// How long `tierce alerts test` waits unless `--timeout` is given. It is long enough for all
+/// retries of a hook that hangs.
 const DEFAULT_TEST_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Without a command, `tierce alerts` lists the alerts.

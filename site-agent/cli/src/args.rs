@@ -103,7 +103,8 @@ pub(crate) enum Command {
     },
 }
 
-/// The commands of `tierce cib`. They are joined here because `plan` depends on `cib`.
+/// The commands of `tierce cib`. This enum is not in the `cib` module, because `Explain` comes from
+/// `plan`, which itself depends on `cib`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CibCommand {
     #[command(flatten)]
@@ -131,7 +132,8 @@ mod tests {
     use super::*;
     use crate::failure::Failure;
 
-    /// Includes the commands that the agent recommends to operators.
+    /// Command lines that must parse, including those that the agent recommends to operators. They
+    /// also seed the fuzzer.
     const SAMPLE_COMMAND_LINES: &[&str] = &[
         "tierce status",
         "tierce status -w",
@@ -201,7 +203,8 @@ mod tests {
         }
     }
 
-    /// A flag with one of these names would reverse or replace its command.
+    /// An action must be a subcommand. As a flag, such as `--undo` or `--delete`, it would make a
+    /// command do something other than its name says.
     #[test]
     fn flags_are_not_verbs_and_commands_have_no_aliases() {
         const VERBS: &str = "apply back cancel clear delete diff dump history list off on power-on \

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tierce_api::control::{ControlOp, Role};
 use tierce_config::{
-    Config, ConfigError, Diagnostic, DiagnosticLevel, check, check_referenced_files, explain_timing,
+    Config, ConfigError, Diagnostic, DiagnosticLevel, check_config, check_referenced_files,
+    explain_timing,
 };
 use tierce_remedy::{Tierce, remedy};
 
@@ -126,7 +127,7 @@ fn load_failure(path: &Path, e: &ConfigError) -> Failure {
     )
 }
 
-/// For a valid file that refers to unusable keys or certificates.
+/// The failure for an agent.toml that is valid itself, but refers to unusable keys or certificates.
 fn invalid_keys_failure(path: &Path) -> Failure {
     Failure::new(
         codes::CONFIG,
@@ -140,8 +141,6 @@ fn invalid_keys_failure(path: &Path) -> Failure {
 fn plural_suffix(n: usize) -> &'static str {
     if n == 1 { "" } else { "s" }
 }
-
-// ----- check ---------------------------------------------------------------------------------
 
 fn check_file(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
     let (diagnostics, config, failure) = match Config::load(path) {
@@ -235,12 +234,12 @@ fn format_check_report(
     for (f, line) in diagnostics.iter().zip(lines) {
         let location =
             line.map_or_else(|| path.display().to_string(), |l| format!("{}:{l}", path.display()));
-        let paint = match f.level {
+        let tone = match f.level {
             DiagnosticLevel::Error => Tone::Bad,
             DiagnosticLevel::Warning => Tone::Warn,
             DiagnosticLevel::Info => Tone::Plain,
         };
-        let level = paint.colourize(&f.level.to_string(), colour);
+        let level = tone.colourize(&f.level.to_string(), colour);
         let rest = escape_controls(&format!("{}: {}; {}", f.location, f.message, f.hint));
         let _ = writeln!(out, "{location}: {level}: {rest}");
     }
@@ -334,8 +333,6 @@ fn string_value<'a>(line: &'a str, key: &str) -> Option<&'a str> {
     let rest = line.strip_prefix(key)?.trim_start().strip_prefix('=')?.trim_start();
     rest.strip_prefix('"')?.split('"').next()
 }
-
-// ----- show, digest, diff --------------------------------------------------------------------
 
 fn print_config(ctx: &CliContext, path: &Path) -> Result<Exit, Failure> {
     let config = load_config(path)?.with_configured_last_resort();

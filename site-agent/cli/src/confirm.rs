@@ -30,8 +30,9 @@ pub(crate) fn confirm_change(ctx: &CliContext, prompt: &str) -> Result<(), Failu
     prompt_yes_no(prompt, &mut std::io::stdin().lock(), &mut std::io::stderr())
 }
 
-/// Shows the plan of a change and asks for confirmation. A refusal in the plan is left for the
-/// daemon to enforce, so that scripts get the same checks.
+/// Shows the plan of a change and asks for confirmation, unless `--yes` was given or there is no
+/// terminal. If the plan predicts a refusal, that is only displayed. The daemon enforces it, so
+/// scripts get the same checks.
 pub(crate) fn confirm_plan(
     ctx: &CliContext,
     client: &Client,

@@ -160,8 +160,6 @@ impl TicketDnsName {
     }
 }
 
-// ----- test ----------------------------------------------------------------------------------
-
 fn run_preflight_checks(
     ctx: &CliContext,
     names: &[TicketDnsName],
@@ -242,8 +240,6 @@ fn severity_tone(severity: Severity) -> Tone {
     }
 }
 
-// ----- show ----------------------------------------------------------------------------------
-
 /// One entry per authoritative server, the primary first.
 pub(crate) type AuthorityResponses = Vec<(Peer, Result<ServedRecords, DnsError>)>;
 
@@ -307,7 +303,7 @@ fn authority_row(
         name.settings.name.to_string().into(),
         server.to_string().into(),
     ];
-    let (state, paint) = sync_status(served, primary);
+    let (state, tone) = sync_status(served, primary);
     let served = served.as_ref().ok();
     let fence = served.and_then(|served| served.fence.as_ref());
     let addresses = served.map(|served| served.addresses.iter().map(ToString::to_string));
@@ -315,7 +311,7 @@ fn authority_row(
     row.push(fence.map(|fence| fence.term).into());
     row.push(addresses.map(|all| all.collect::<Vec<_>>().join(" ")).into());
     row.push(served.and_then(|served| served.ttl).into());
-    row.push(Cell::with_tone(&state, paint));
+    row.push(Cell::with_tone(&state, tone));
     row
 }
 
@@ -324,13 +320,13 @@ pub(crate) fn sync_status(
     served: &Result<ServedRecords, DnsError>,
     primary: Option<&ServedRecords>,
 ) -> (String, Tone) {
-    let (text, paint) = match (served, primary) {
+    let (text, tone) = match (served, primary) {
         (Ok(served), Some(primary)) if !served.eq_ignoring_ttl(primary) => ("BEHIND", Tone::Warn),
         (Ok(ServedRecords { fence: None, .. }), _) => ("no holder yet", Tone::Plain),
         (Ok(_), _) => ("in sync", Tone::Good),
         (Err(error), _) => return (error.to_string(), Tone::Bad),
     };
-    (text.to_owned(), paint)
+    (text.to_owned(), tone)
 }
 
 fn records_to_json(name: &TicketDnsName, responses: &AuthorityResponses) -> Value {

@@ -85,8 +85,8 @@ fn record_device(ctx: &CliContext, args: &RecordArgs) -> Result<Exit, Failure> {
         let pair = arg.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
         pair.ok_or_else(|| usage(&format!("parameter {position} is not of the form NAME=VALUE")))
     });
-    let subject = RecordingTarget::new(&args.agent, &pairs.collect::<Result<Vec<_>, _>>()?);
-    let subject = subject.map_err(|e| usage(&e.to_string()))?;
+    let target = RecordingTarget::new(&args.agent, &pairs.collect::<Result<Vec<_>, _>>()?);
+    let target = target.map_err(|e| usage(&e.to_string()))?;
     let write_error = |reason: &dyn std::fmt::Display| {
         let message = escape_controls(&format!("{}: {reason}", args.out.display()));
         Failure::new(
@@ -106,12 +106,12 @@ fn record_device(ctx: &CliContext, args: &RecordArgs) -> Result<Exit, Failure> {
     if args.switch {
         let message = format!(
             "{} loses its power, and gets it back. {}",
-            escape_controls(subject.display_name()),
-            ensure_plug_unused(ctx, &subject)?,
+            escape_controls(target.display_name()),
+            ensure_plug_unused(ctx, &target)?,
         );
-        confirm::confirm_by_name(ctx, &message, subject.display_name())?;
+        confirm::confirm_by_name(ctx, &message, target.display_name())?;
     }
-    let recording = run_recording(&subject, args)?;
+    let recording = run_recording(&target, args)?;
     let written = AtomicWrite::durable().create_new().write(&args.out, &recording.device_file);
     written.map_err(|e| write_error(&e))?;
     let Recording { replacements: replaced, unredacted_words: kept, fault, device_file: _ } =
@@ -128,7 +128,7 @@ fn record_device(ctx: &CliContext, args: &RecordArgs) -> Result<Exit, Failure> {
     Ok(Exit::Unhealthy(codes::DEGRADED))
 }
 
-fn run_recording(subject: &RecordingTarget, args: &RecordArgs) -> Result<Recording, Failure> {
+fn run_recording(target: &RecordingTarget, args: &RecordArgs) -> Result<Recording, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| {
         Failure::new(
@@ -141,10 +141,12 @@ fn run_recording(subject: &RecordingTarget, args: &RecordArgs) -> Result<Recordi
     })?;
     let (dirs, agent) = (AgentDirs::default(), escape_controls(&args.agent));
     let on_progress = |action, outcome: Option<&str>| {
-        // The terminal may be gone, and the plug must still be switched on.
+        // Ignore write errors, because the plug must be switched back on even if the terminal is
+        // gone.
         let print = |line: &str| drop(writeln!(std::io::stderr(), "{}", escape_controls(line)));
         if action == AgentAction::Off && outcome.is_none() {
-            // Tokio keeps a signal handler installed after its stream is dropped.
+            // Registering these signals is enough to ignore them, because Tokio keeps a handler
+            // installed after its stream is dropped.
             let stop_signals =
                 [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
             drop(stop_signals.map(signal));
@@ -154,7 +156,7 @@ fn run_recording(subject: &RecordingTarget, args: &RecordArgs) -> Result<Recordi
             &outcome.map_or(format!("running {agent}: {action}"), |outcome| format!("  {outcome}")),
         );
     };
-    runtime.block_on(subject.record(&dirs, args.switch, &args.hide, on_progress)).map_err(
+    runtime.block_on(target.record(&dirs, args.switch, &args.hide, on_progress)).map_err(
         |failure| {
             let next = match failure.kind {
                 FailureKind::Unsupported => remedy!("see docs/fence-record.md"),
@@ -176,10 +178,7 @@ fn run_recording(subject: &RecordingTarget, args: &RecordArgs) -> Result<Recordi
 
 /// Fails if the plug may power a ring member or a machine of another site. Otherwise returns a
 /// sentence for the confirmation prompt that says how much could be checked.
-fn ensure_plug_unused(
-    ctx: &CliContext,
-    subject: &RecordingTarget,
-) -> Result<&'static str, Failure> {
+fn ensure_plug_unused(ctx: &CliContext, target: &RecordingTarget) -> Result<&'static str, Failure> {
     let mut known: Vec<(Vec<Device>, Vec<String>)> = Vec::new();
     let socket = node::socket_path(ctx);
     if socket.exists() {
@@ -198,13 +197,13 @@ fn ensure_plug_unused(
     }
     for (devices, machines) in &known {
         let is_powered =
-            |node: &&String| devices.iter().any(|device| subject.may_power_node(device, node));
+            |node: &&String| devices.iter().any(|device| target.may_power_node(device, node));
         if let Some(node) = machines.iter().find(is_powered) {
             return Err(Failure::new(
                 codes::UNSAFE,
                 escape_controls(&format!(
                     "{} may feed {node}, which is in use",
-                    subject.display_name()
+                    target.display_name()
                 )),
                 "nothing was switched",
                 Tierce::Nodes,

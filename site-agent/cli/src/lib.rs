@@ -29,17 +29,18 @@
 //! | `dns`, `route` | names and routes that follow tickets |
 //! | `trace`, `report` | past events |
 //! | `drill` | rehearsals of a failover |
-//! | `board`, `top`, `web` | one model of the cluster, drawn in a terminal or as a page |
+//! | `dashboard`, `top`, `web` | one model of the cluster, drawn in a terminal or as a page |
 //! | `programs` | the daemons and `tierce-lab`, which are programs of their own |
 //! | `shell` | completions, manual pages and docs/commands.md |
-//! | `approve` | confirmation prompts before a change |
+//! | `confirm` | confirmation prompts before a change |
 //! | `limits` | timeouts and size limits |
 //!
 //! Output, errors and drill evidence are formatted by `tierce_output`, which `tierce-lab` shares.
 //!
 //! Invariants:
-//! - exit code 0 only after a final `Done` or a printed response; an error's code is never 0;
-//! - nothing that comes from a daemon or a file reaches the terminal with control characters in it.
+//! - The exit code is 0 only after the daemon's final `CommandSuccess` or a printed response. An
+//!   error's code is never 0.
+//! - Control characters in text from a daemon or a file are escaped before it reaches the terminal.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 

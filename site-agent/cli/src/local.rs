@@ -16,7 +16,8 @@ pub(crate) fn client(ctx: &CliContext) -> Client {
     Client::new(ctx, ctx.globals.socket.clone().unwrap_or_else(default_socket_path))
 }
 
-/// The environment variable `CONFIG_VARIABLE` overrides the path. Lab machines set it.
+/// Returns the path of agent.toml. The environment variable named by `CONFIG_ENV_VAR` overrides it,
+/// which gives each machine of a lab its own file.
 pub(crate) fn default_config_path() -> PathBuf {
     std::env::var_os(CONFIG_ENV_VAR).map_or_else(|| DEFAULT_CONFIG_PATH.into(), PathBuf::from)
 }
@@ -39,7 +40,7 @@ fn default_socket_path() -> PathBuf {
 }
 
 /// Reports kernel gates on addresses that no ticket has, because the agent will never open them.
-pub(crate) fn foreign_gates_warning(config: &Config) -> Option<(String, Remedy)> {
+pub(crate) fn stale_gates_warning(config: &Config) -> Option<(String, Remedy)> {
     let addresses: Vec<_> =
         tierce_agent::stale_gate_addresses(config).iter().map(ToString::to_string).collect();
     let message = format!(

@@ -15,8 +15,9 @@ pub(crate) fn now() -> Option<Moment> {
 
 /// Returns the system's time zone, possibly without its name.
 ///
-/// [`TimeZone::system`] first lists all of /usr/share/zoneinfo. That takes 1.5 ms, which is longer
-/// than the simulation of a small cluster.
+/// This reads /etc/localtime directly, because [`TimeZone::system`] first lists all of
+/// /usr/share/zoneinfo. That takes 1.5 ms, which is longer than the scheduler needs for a small
+/// cluster.
 fn system_zone() -> TimeZone {
     if std::env::var_os("TZ").is_none()
         && let Ok(data) = std::fs::read("/etc/localtime")

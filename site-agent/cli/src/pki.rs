@@ -18,7 +18,7 @@ use tierce_config::Config;
 use tierce_link::join;
 use tierce_link::limits::MAX_ADDRESSES;
 use tierce_link::pki::{
-    InviteState, IssuedCertInfo, KEY_FILE, MemberCredentials, RevocationTarget, Serial,
+    InvitationState, IssuedCertInfo, KEY_FILE, MemberCredentials, RevocationTarget, Serial,
 };
 use tierce_link::{
     Ca, CertInfo, IdentityError, JoinError, JoinRefusal, Name, PkiError, Role, Tenant,
@@ -210,8 +210,8 @@ fn issue_certificate(
     print_certificate(ctx, &info, dir, "made")
 }
 
-/// Used when no option names a directory. `command` is the subcommand for the help hint, with a
-/// leading space.
+/// Loads agent.toml, for commands that were given no directory. `command` is the `pki` subcommand
+/// to show in the help hint, with a leading space.
 fn load_local_config(command: &str) -> Result<Config, Failure> {
     let path = default_config_path();
     Config::load(&path).map_err(|_| {
@@ -263,7 +263,8 @@ fn init_ca(ctx: &CliContext, tenant: &str, dir: &Path) -> Result<Exit, Failure> 
     Ok(Exit::Ok)
 }
 
-/// This invitation yields only a certificate, without a configuration.
+/// Creates and prints an invitation with which a member gets only its certificate, and no
+/// configuration.
 pub(crate) fn print_new_invitation(
     ctx: &CliContext,
     ca: &Path,
@@ -300,10 +301,10 @@ fn list_issued(ctx: &CliContext, dir: &Path) -> Result<Exit, Failure> {
     let state = |c: &IssuedCertInfo| {
         certificate_state(c, in_use.get(&c.identity.to_uri()) == Some(&&c.serial), now)
     };
-    let label = |s: InviteState| match s {
-        InviteState::Open => "open",
-        InviteState::Used => "used",
-        InviteState::Expired => "expired",
+    let label = |s: InvitationState| match s {
+        InvitationState::Open => "open",
+        InvitationState::Used => "used",
+        InvitationState::Expired => "expired",
     };
     let warnings: Vec<String> = listing
         .certificates
@@ -323,11 +324,12 @@ fn list_issued(ctx: &CliContext, dir: &Path) -> Result<Exit, Failure> {
             .iter()
             .map(|c| {
                 json!({ "identity": c.identity.to_uri(), "serial": c.serial.to_string(),
-                        "ends": format_utc(c.not_after), "state": state(c).0, "revoked": c.is_revoked })
+                        "ends": format_utc(c.not_after), "state": state(c).0,
+                        "revoked": c.is_revoked })
             })
             .collect();
         let invites: Vec<Value> = listing
-            .invites
+            .invitations
             .iter()
             .map(|i| {
                 json!({ "identity": i.identity.to_uri(), "expires": format_utc(i.expires_at),
@@ -344,9 +346,9 @@ fn list_issued(ctx: &CliContext, dir: &Path) -> Result<Exit, Failure> {
     let mut text = format!("tenant {}, authority {}\n", ca.tenant(), ca.fingerprint());
     let mut table = Table::new(&["MEMBER", "ROLE", "STATE", "ENDS", "SERIAL"]);
     for c in &listing.certificates {
-        let (label, paint) = state(c);
+        let (label, tone) = state(c);
         let (name, role) = (c.identity.name.as_str(), c.identity.role.as_str());
-        let (state, ends) = (Cell::with_tone(label, paint), format_time_with_age(c.not_after, now));
+        let (state, ends) = (Cell::with_tone(label, tone), format_time_with_age(c.not_after, now));
         table.push_row(vec![
             name.into(),
             role.into(),
@@ -356,7 +358,7 @@ fn list_issued(ctx: &CliContext, dir: &Path) -> Result<Exit, Failure> {
         ]);
     }
     let mut invites = Table::new(&["INVITED", "ROLE", "STATE", "EXPIRES"]);
-    for i in &listing.invites {
+    for i in &listing.invitations {
         let (name, role) = (i.identity.name.as_str(), i.identity.role.as_str());
         let expires = format_time_with_age(i.expires_at, now);
         invites.push_row(vec![name.into(), role.into(), label(i.state).into(), expires.into()]);

@@ -1,4 +1,5 @@
-//! Checks agent.toml for unprotected resources, together with this machine and its CIB (C5).
+//! Finds the resources in agent.toml that are not protected against running at two sites (rule C5).
+//! The checks take this machine's kernel and the live CIB into account.
 
 use std::process::Command;
 
@@ -8,17 +9,17 @@ use tierce_cib::xml::Document;
 use tierce_cluster::findings::ClusterManager;
 use tierce_cluster::inventory::assess_protection;
 use tierce_config::{Config, Diagnostic, DiagnosticLevel, SiteKind};
-use tierce_containment::Error as KernelError;
+use tierce_containment::Error as ContainmentError;
 use tierce_executor::protection::{ProtectionAssessment, missing_bpf_remedy};
 use tierce_remedy::remedy;
-use tierce_sys::process::Runner;
+use tierce_sys::process::ProgramRunner;
 
 use crate::codes;
 use crate::failure::Failure;
 use crate::limits::CIB_QUERY_TIMEOUT;
 
 /// Runs the checks that `tierce_config::check` omits because they need the kernel or the live CIB.
-/// An unresponsive cluster is skipped.
+/// If the cluster manager does not answer, the CIB's resources are not checked.
 pub(crate) fn check_protection(config: &Config) -> Vec<Diagnostic> {
     let mut assessments = fetch_live_cib(config)
         .map(|(cib, manager)| assess_protection(&cib, manager, &config.protection_policies()))
@@ -37,8 +38,9 @@ pub(crate) fn check_protection(config: &Config) -> Vec<Diagnostic> {
         && let Err(error) = tierce_containment::check_kernel_support()
     {
         diagnostics.push(Diagnostic {
-            // The agent may have more rights than this command.
-            level: if matches!(error, KernelError::NotRoot) {
+            // A lack of root rights is no reason to warn, because the agent may have them even if
+            // this command does not.
+            level: if matches!(error, ContainmentError::NotRoot) {
                 DiagnosticLevel::Info
             } else {
                 DiagnosticLevel::Warning
@@ -52,7 +54,8 @@ pub(crate) fn check_protection(config: &Config) -> Vec<Diagnostic> {
     diagnostics
 }
 
-/// Applies if this machine forbids `bpf` and some ticket can be taken over on lease expiry alone.
+/// Returns a warning if this machine forbids the `bpf` system call, which containment needs, and
+/// some ticket can be taken over on lease expiry alone.
 pub(crate) fn missing_bpf_warning(config: &Config) -> Option<Diagnostic> {
     let may_lapse = |ticket| config.protection_policy(ticket).regrant == RegrantCondition::Lapse;
     (config.tickets.iter().any(may_lapse) && tierce_containment::lacks_bpf()).then(|| Diagnostic {
@@ -96,7 +99,7 @@ fn fetch_live_cib(config: &Config) -> Option<(Document, ClusterManager)> {
             Some((crate::node::fetch_cib(&socket).ok()?, ClusterManager::Tierce))
         }
         SiteKind::Pacemaker { .. } => {
-            let runner = Runner::foreground(CIB_QUERY_TIMEOUT);
+            let runner = ProgramRunner::foreground(CIB_QUERY_TIMEOUT);
             let output = runner.blocking_output(Command::new("cibadmin").arg("--query")).ok()?;
             Some((
                 Document::parse(String::from_utf8(output.stdout).ok()?).ok()?,

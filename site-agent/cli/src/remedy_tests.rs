@@ -1,4 +1,5 @@
-//! Checks every command that a message names against the real grammar.
+//! Checks that every `tierce` command that a message or a comment mentions exists in the clap
+//! definitions.
 
 use std::path::Path;
 
@@ -38,8 +39,8 @@ fn every_suggested_subcommand_exists() {
     }
 }
 
-/// Returns the first word that the grammar lacks. `text` follows the program's name, and may omit
-/// arguments or go on as a sentence.
+/// Returns the first subcommand or option in `text` that `root` does not define. `text` is what
+/// follows the program's name in a message, so it may omit arguments or continue as a sentence.
 fn find_unknown_word<'a>(root: &Command, text: &'a str) -> Option<&'a str> {
     /// Ordinary words that follow a command name in a sentence, and are not subcommands.
     const PROSE_WORDS: &[&str] = &["commands", "has", "shows"];
@@ -71,8 +72,9 @@ fn find_unknown_word<'a>(root: &Command, text: &'a str) -> Option<&'a str> {
 
 #[test]
 fn help_and_prose_name_only_commands_and_options_that_exist() {
-    /// The first three are domain separators of signatures and keys. The program handles the fourth
-    /// before it parses its arguments.
+    /// Words that may follow the program's name without being a clap subcommand. The first three
+    /// occur in cryptographic domain separators. The fourth is handled before the arguments are
+    /// parsed.
     const EXEMPT_PREFIXES: &[&str] =
         &["authority ", "invitation ", "statement ", "pacemaker-compat "];
     let mut grammar = Cli::command();

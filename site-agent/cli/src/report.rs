@@ -1,8 +1,9 @@
 //! `tierce report`: collects the evidence of all members in one archive.
 //!
-//! It reads this machine's part directly, so it works even if the agent is dead. It asks the other
-//! members over the link, with the site's certificate. A report is needed most when something is
-//! down, so members that do not answer are only listed in it.
+//! A report is needed most when something is down. So this machine's files are read directly, which
+//! works even if the agent is dead, and a member that does not answer is listed as missing instead
+//! of failing the command. The other members are queried over the network, with this site's
+//! certificate.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -58,7 +59,8 @@ pub(crate) struct ReportArgs {
 #[serde(rename_all = "camelCase")]
 struct CollectionStatus {
     member: String,
-    /// `None` if no address was queried, as for this machine when no configured address reached it.
+    /// The member's address. `None` if no request could be made, or for this machine if it answered
+    /// at none of the configured addresses.
     address: Option<String>,
     /// The member's directory in the archive. `None` if the collection failed.
     folder: Option<String>,
@@ -128,9 +130,9 @@ async fn collect_from_members(
     let secrets = local_secrets.clone();
     tasks.spawn(async move {
         let gathered = tokio::task::spawn_blocking(move || collect(&local_config)).await;
-        let (parcel, found_secrets) = gathered.unwrap_or_default();
+        let (archive, found_secrets) = gathered.unwrap_or_default();
         let _ = secrets.set(found_secrets.without_numbers());
-        MemberResponse { member: site, address: None, result: Ok(parcel), took_ms: elapsed_ms() }
+        MemberResponse { member: site, address: None, result: Ok(archive), took_ms: elapsed_ms() }
     });
     let mut statuses = Vec::new();
     let mut record_error = |member: &str, reason: String| {
@@ -190,8 +192,8 @@ async fn collect_from_members(
         let others = responses.iter_mut().filter(|r| r.address.is_some());
         others.filter_map(|r| r.result.as_mut().ok()).for_each(|p| p.remove_secrets(secrets));
     }
-    // This machine also responds over the network. Sort the locally gathered copy first, because
-    // that one is complete.
+    // This machine may appear twice, because it also answers over the network. Only a machine's
+    // first response is kept, so sort the locally gathered one first, which is complete.
     responses.sort_by_key(|r| (r.address.is_some(), r.member.clone(), r.address.clone()));
     let (report, mut sorted) = merge_responses(config, responses);
     statuses.append(&mut sorted);
@@ -217,8 +219,8 @@ struct MemberResponse {
     took_ms: u64,
 }
 
-/// Keeps the first response of each machine. Its directory is named after the member, plus the
-/// address if the member has several.
+/// Combines the responses into one archive, keeping only the first of each machine. A machine's
+/// directory is named after its member, plus its address if the member has several.
 fn merge_responses(
     config: &Config,
     responses: Vec<MemberResponse>,
@@ -227,18 +229,18 @@ fn merge_responses(
         (ReportArchive::default(), Vec::new(), BTreeSet::new());
     let local_id = responses.first().and_then(|r| r.result.as_ref().ok()).and_then(machine_id);
     let local_address =
-        responses.iter().skip(1).find_map(|MemberResponse { address, result: parcel, .. }| {
-            let same = parcel
+        responses.iter().skip(1).find_map(|MemberResponse { address, result: archive, .. }| {
+            let same = archive
                 .as_ref()
                 .ok()
                 .and_then(machine_id)
                 .is_some_and(|id| local_id.as_ref() == Some(&id));
             address.clone().filter(|_| same)
         });
-    for MemberResponse { member, address, result: parcel, took_ms } in responses {
+    for MemberResponse { member, address, result: archive, took_ms } in responses {
         let address = address.or_else(|| local_address.clone());
-        let parcel = match parcel {
-            Ok(parcel) => parcel,
+        let archive = match archive {
+            Ok(archive) => archive,
             Err(reason) => {
                 statuses.push(CollectionStatus {
                     member,
@@ -250,7 +252,7 @@ fn merge_responses(
                 continue;
             }
         };
-        if machine_id(&parcel).is_some_and(|id| !seen_machines.insert(id)) {
+        if machine_id(&archive).is_some_and(|id| !seen_machines.insert(id)) {
             continue;
         }
         let several = config.members.iter().any(|m| m.name == member && m.addresses.len() > 1);
@@ -258,7 +260,7 @@ fn merge_responses(
             Some(address) if several => format!("{member}-{address}").replace(['/', '[', ']'], ""),
             _ => member.clone(),
         };
-        report.add_archive(&dir, parcel);
+        report.add_archive(&dir, archive);
         statuses.push(CollectionStatus {
             member,
             address,
@@ -270,9 +272,10 @@ fn merge_responses(
     (report, statuses)
 }
 
-/// Read from `machine.json`. Detects one machine that responds at several addresses.
-fn machine_id(parcel: &ReportArchive) -> Option<String> {
-    let view: Value = serde_json::from_slice(parcel.get("machine.json")?).ok()?;
+/// Returns the id in the archive's `machine.json`. It identifies a machine that responds at several
+/// addresses.
+fn machine_id(archive: &ReportArchive) -> Option<String> {
+    let view: Value = serde_json::from_slice(archive.get("machine.json")?).ok()?;
     Some(view["id"].as_str()?.to_owned())
 }
 

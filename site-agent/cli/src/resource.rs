@@ -49,7 +49,8 @@ pub(crate) struct TryArgs {
     #[arg(long = "every", value_name = "DURATION", value_parser = parse_duration)]
     interval: Option<Duration>,
     /// Abort the action after this time.
-    #[arg(long = "within", value_name = "DURATION", value_parser = parse_duration, default_value = "20s")]
+    #[arg(long = "within", value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(default_value = "20s")]
     action_timeout: Duration,
     /// Read the resource from this file [default: the CIB of this site].
     #[arg(long, value_name = "FILE")]
@@ -122,7 +123,8 @@ pub(crate) fn run(ctx: &CliContext, socket: &Path, args: &TryArgs) -> Result<Exi
     if !action.is_read_only() {
         let target = escape_controls(&args.agent_or_resource);
         let prompt = format!("{action} {target} on this machine, without asking the cluster");
-        // A start that bypasses the cluster can duplicate a resource that runs elsewhere.
+        // Require the stronger confirmation, because a start or promotion that bypasses the cluster
+        // can duplicate a resource that runs elsewhere.
         if matches!(action, Action::Start | Action::Promote) {
             confirm::confirm_by_name(ctx, &prompt, &target)?;
         } else {
@@ -133,7 +135,8 @@ pub(crate) fn run(ctx: &CliContext, socket: &Path, args: &TryArgs) -> Result<Exi
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(&json!({
             "agent": spec.agent.to_string(), "action": action, "parameters": spec.params,
-            "status": outcome.status, "code": outcome.status.ocf_code(), "exitCode": outcome.exit_code,
+            "status": outcome.status, "code": outcome.status.ocf_code(),
+            "exitCode": outcome.exit_code,
             "timedOut": outcome.timed_out, "ms": outcome.duration.as_millis() as u64,
             "stdout": outcome.stdout, "stderr": outcome.stderr, "trace": trace_text,
         }))?;
@@ -156,7 +159,7 @@ fn format_outcome(
     trace: Option<&str>,
     colour: bool,
 ) -> String {
-    let paint = match outcome.status {
+    let tone = match outcome.status {
         status if status.is_running() => Tone::Good,
         Status::NotRunning => Tone::Warn,
         _ => Tone::Bad,
@@ -165,7 +168,7 @@ fn format_outcome(
     let mut text = format!(
         "{} {action}: {} ({}), {:.3} s\n",
         spec.agent,
-        paint.colourize(&label, colour),
+        tone.colourize(&label, colour),
         outcome.status.ocf_code(),
         outcome.duration.as_secs_f64(),
     );

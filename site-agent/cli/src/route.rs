@@ -1,9 +1,8 @@
 //! `tierce route`: shows which routers have a ticket's routes, and tests whether a failover could
 //! announce them.
 //!
-//! A router accepts only one session from a host. So if an agent runs, the command asks it.
-//! Otherwise `test` opens the sessions itself, with the settings in agent.toml, and announces
-//! nothing.
+//! A router accepts only one session per host, so the commands ask the agent if it is running.
+//! Otherwise `test` opens its own sessions with the settings in agent.toml, and announces nothing.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -171,7 +170,9 @@ fn print_routes(ctx: &CliContext, observed: &[TicketRoute]) -> Result<(), Failur
     if ctx.out.is_machine_readable() {
         let routes: Vec<Value> = observed
             .iter()
-            .map(|s| json!({ "ticket": s.ticket, "works": can_announce(&s.route), "route": s.route }))
+            .map(|s| {
+                json!({ "ticket": s.ticket, "works": can_announce(&s.route), "route": s.route })
+            })
             .collect();
         return ctx.out.print_serialized(&json!({ "routes": routes }));
     }
@@ -179,11 +180,11 @@ fn print_routes(ctx: &CliContext, observed: &[TicketRoute]) -> Result<(), Failur
     for TicketRoute { ticket, route } in observed {
         let head = || [ticket.as_str(), &route.prefix, &route.announcer].map(Cell::from);
         for peer in &route.peers {
-            let paint = if peer.up { Tone::Good } else { Tone::Bad };
+            let tone = if peer.up { Tone::Good } else { Tone::Bad };
             let mut row: Vec<Cell> = head().into();
             row.push((&peer.name).into());
             row.push(peer.metric.into());
-            row.push(Cell::with_tone(&peer.state, paint));
+            row.push(Cell::with_tone(&peer.state, tone));
             table.push_row(row);
         }
         if route.peers.is_empty() {

@@ -1,6 +1,7 @@
 //! `tierce sbd`: prepares and inspects the shared disks of SBD. It needs no daemon.
 //!
-//! No command here sends a pill. `tierce nodes fence` does that, and records the proof.
+//! No command here sends a poison pill, the message that makes a node reset itself. `tierce nodes
+//! fence` does that, and records the proof.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -65,7 +66,8 @@ enum SbdCommand {
 const NOTHING_CHANGED: &str = "nothing was changed";
 
 pub(crate) fn run(ctx: &CliContext, args: &SbdArgs) -> Result<Exit, Failure> {
-    // clap silently keeps only the `--disk` values on one side of the subcommand.
+    // If `--disk` appears both before and after the subcommand, clap silently drops one group of
+    // values. Detect that by counting the raw arguments.
     let disk_flags =
         std::env::args_os().filter(|arg| arg.as_encoded_bytes().starts_with(b"--disk"));
     if disk_flags.count() > args.disk.len() {
@@ -94,7 +96,8 @@ pub(crate) fn run(ctx: &CliContext, args: &SbdArgs) -> Result<Exit, Failure> {
             ));
         }
     };
-    let session = SbdContext { ctx, disks, times: config.as_ref().and_then(configured_times) };
+    let session =
+        SbdContext { ctx, disks, timeouts: config.as_ref().and_then(configured_sbd_timeouts) };
     match args.command.clone().unwrap_or(SbdCommand::List) {
         SbdCommand::Show => session.show_headers(),
         _ if !(1..=MAX_DISKS).contains(&session.disks.len()) => {
@@ -134,9 +137,9 @@ pub(crate) fn run(ctx: &CliContext, args: &SbdArgs) -> Result<Exit, Failure> {
 }
 
 /// `None` unless the configuration describes a node that runs SBD.
-pub(crate) fn configured_times(config: &Config) -> Option<SbdTimeouts> {
+pub(crate) fn configured_sbd_timeouts(config: &Config) -> Option<SbdTimeouts> {
     let node = config.node_settings().filter(|node| node.guard.sbd_disks.is_some())?;
-    Some(SbdTimeouts::new(node.guard.margin(), node.ring_timing().vote_binding()))
+    Some(SbdTimeouts::new(node.guard.last_resort_margin(), node.ring_timing().vote_binding()))
 }
 
 fn parse_node_name(text: &str) -> Result<SlotName, Failure> {
@@ -170,7 +173,7 @@ fn disk_failure(error: &DiskError, effect: &str) -> Failure {
 struct SbdContext<'a> {
     ctx: &'a CliContext,
     disks: Vec<PathBuf>,
-    times: Option<SbdTimeouts>,
+    timeouts: Option<SbdTimeouts>,
 }
 
 impl SbdContext<'_> {
@@ -230,7 +233,7 @@ impl SbdContext<'_> {
     }
 
     fn initialize_disks(&self, watchdog: Option<Duration>) -> Result<Exit, Failure> {
-        let default_timeout = self.times.map_or(Duration::from_secs(5), |times| times.watchdog);
+        let default_timeout = self.timeouts.map_or(Duration::from_secs(5), |times| times.watchdog);
         let watchdog = watchdog.unwrap_or(default_timeout);
         if watchdog.subsec_nanos() != 0
             || !(MIN_WATCHDOG_TIMEOUT..=Duration::from_hours(1)).contains(&watchdog)
@@ -311,8 +314,7 @@ impl SbdContext<'_> {
         let mut view = Vec::new();
         for (disk, listing) in self.disks.iter().zip(&results) {
             for entry in listing.iter().flat_map(|listing| &listing.slots) {
-                let (node, (receiver, paint)) =
-                    (entry.slot.name.to_string(), receiver_state(entry));
+                let (node, (receiver, tone)) = (entry.slot.name.to_string(), receiver_state(entry));
                 let watchdog =
                     entry.slot.heartbeat.filter(|beat| beat.state != WatchdogState::Starting);
                 let kind = |hardware| if hardware { "hardware" } else { "software or virtual" };
@@ -330,7 +332,7 @@ impl SbdContext<'_> {
                     (&node).into(),
                     disk.display().to_string().into(),
                     entry.index.to_string().into(),
-                    Cell::with_tone(receiver, paint),
+                    Cell::with_tone(receiver, tone),
                     watchdog_text.unwrap_or("-".to_owned()).into(),
                     message_text.unwrap_or("-".to_owned()).into(),
                 ]);
@@ -339,7 +341,9 @@ impl SbdContext<'_> {
                     "boot": entry.slot.heartbeat.map(|beat| beat.boot_id.to_string()),
                     "watchdogMs": watchdog.map(|beat| beat.timeouts.watchdog.as_millis() as u64),
                     "hardware": watchdog.map(|beat| beat.has_hardware_watchdog),
-                    "message": message.map(|(command, from)| json!({ "command": command, "from": from })),
+                    "message": message.map(|(command, from)| {
+                        json!({ "command": command, "from": from })
+                    }),
                 }));
             }
         }
@@ -377,21 +381,27 @@ impl SbdContext<'_> {
             let table = table.render(self.ctx.out.uses_colour());
             format!("{table}a node must read {read} of {count} disks, and a pill must reach {send}")
         }];
-        if let Some(times) = self.times {
+        if let Some(times) = self.timeouts {
             let seconds = |time: Duration| format!("{:.1} s", time.as_secs_f32());
             lines.push(format!("this node's watchdog fires after {}", seconds(times.watchdog)));
             if count > 0 {
                 lines.push(format!(
                     "proof if it answers the pill: {}",
-                    seconds(times.acknowledged_wait())
+                    seconds(times.wait_after_acknowledgement())
                 ));
             }
-            lines.push(format!("proof if it is silent: {}", seconds(times.silent_wait())));
+            lines.push(format!(
+                "proof if it is silent: {}",
+                seconds(times.wait_for_silent_victim())
+            ));
         }
-        let times = self.times.map(|times| {
-            let [watchdog, answered, silent] =
-                [times.watchdog, times.acknowledged_wait(), times.silent_wait()]
-                    .map(|t| t.as_millis() as u64);
+        let times = self.timeouts.map(|times| {
+            let [watchdog, answered, silent] = [
+                times.watchdog,
+                times.wait_after_acknowledgement(),
+                times.wait_for_silent_victim(),
+            ]
+            .map(|t| t.as_millis() as u64);
             json!({ "watchdogMs": watchdog, "answeredMs": answered, "silentMs": silent })
         });
         self.print_results(
@@ -402,7 +412,8 @@ impl SbdContext<'_> {
     }
 }
 
-/// An armed receiver whose heartbeat does not advance is shown as "silent".
+/// Describes the process that watches a node's slot for messages. It is shown as "silent" if its
+/// watchdog is armed but its heartbeat does not advance.
 fn receiver_state(entry: &SlotStatus) -> (&'static str, Tone) {
     match entry.slot.heartbeat.map(|beat| beat.state) {
         None => ("unknown", Tone::Plain),

@@ -68,7 +68,7 @@ fn watch_status(ctx: &CliContext, client: &Client, linearizable: bool) -> Result
                 ctx.out.print(&format!("{clear}{text}\n"))?;
             }
             Err(failure) if ctx.out.is_machine_readable() => {
-                ctx.out.print_stream_item(&*failure.view)?
+                ctx.out.print_stream_item(&*failure.view)?;
             }
             Err(failure) => ctx.out.print(&format!("{clear}{}\n", failure.to_text()))?,
         }
@@ -178,7 +178,7 @@ pub(crate) fn members_table(members: &[MemberView], wide: bool) -> Table {
             Cell::with_tone("down", Tone::Bad)
         };
         let same = m.same_config.map(|same| if same { "same" } else { "DIFFERS" });
-        let paint = if m.same_config == Some(false) { Tone::Warn } else { Tone::Plain };
+        let tone = if m.same_config == Some(false) { Tone::Warn } else { Tone::Plain };
         let addresses = if wide { m.addresses.join(" ") } else { String::new() };
         table.push_row(vec![
             (&m.name).into(),
@@ -189,7 +189,7 @@ pub(crate) fn members_table(members: &[MemberView], wide: bool) -> Table {
             m.session.into(),
             m.declared_state.as_ref().into(),
             m.promise_left_ms.map(format_millis).into(),
-            Cell::with_tone(same.unwrap_or_default(), paint),
+            Cell::with_tone(same.unwrap_or_default(), tone),
             m.refusal_reason.as_ref().into(),
             addresses.into(),
         ]);
@@ -228,7 +228,7 @@ pub(crate) fn copies_table(tickets: &[TicketView]) -> Table {
         table.push_row(vec![
             (&t.name).into(),
             (&copy.site).into(),
-            Cell::with_tone(copy.state.word(), copy_paint(copy.state)),
+            Cell::with_tone(copy.state.word(), tone_for_copy_state(copy.state)),
             copy.failover_loss().into(),
             (&copy.detail).into(),
         ]);
@@ -236,7 +236,7 @@ pub(crate) fn copies_table(tickets: &[TicketView]) -> Table {
     table
 }
 
-pub(crate) fn copy_paint(state: CopyState) -> Tone {
+pub(crate) fn tone_for_copy_state(state: CopyState) -> Tone {
     match state {
         CopyState::Primary | CopyState::Synchronous | CopyState::Standby => Tone::Good,
         CopyState::Diverged => Tone::Bad,

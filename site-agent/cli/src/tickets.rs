@@ -348,7 +348,8 @@ fn rejoin_copy(
     submit_change(ctx, client, ControlOp::Rejoin { name, how: method }, REJOIN_TIMEOUT)
 }
 
-/// Fails unless this machine belongs to `to`. Warns of split brain before it prompts.
+/// Warns of split brain, and asks the operator to confirm. Fails if the queried agent is not that
+/// of the site `to`, because a site can force a grant only to itself.
 fn confirm_forced_grant(
     ctx: &CliContext,
     client: &Client,
@@ -382,7 +383,8 @@ fn confirm_forced_grant(
     )
 }
 
-/// For changes that are complete once committed, so there is no stop or start to wait for.
+/// Asks for confirmation, then submits a change that is complete once the ledger commits it. It
+/// does not wait for any resource to stop or start.
 pub(crate) fn confirm_and_submit(
     ctx: &CliContext,
     client: &Client,
@@ -529,13 +531,13 @@ pub(crate) fn format_ticket(t: &TicketView, colour: bool, now: SystemTime) -> St
     }
     let mut resources = Table::new(&["RESOURCE", "AGENT", "STATE", "FAILURES", "LAST"]);
     for r in &t.resources {
-        let paint = match r.state {
+        let tone = match r.state {
             ResourceState::Running => Tone::Good,
             ResourceState::Failed | ResourceState::Unknown => Tone::Bad,
             _ => Tone::Plain,
         };
         let failures = (r.failures > 0).then_some(r.failures);
-        let state = Cell::with_tone(r.state.word(), paint);
+        let state = Cell::with_tone(r.state.word(), tone);
         resources.push_row(vec![
             (&r.id).into(),
             (&r.agent).into(),
@@ -546,8 +548,8 @@ pub(crate) fn format_ticket(t: &TicketView, colour: bool, now: SystemTime) -> St
     }
     let mut safeguards = Table::new(&["RESOURCE", "PROTECTED BY", "CONTAINMENT"]);
     for view in &t.safeguards {
-        let paint = if view.safeguard.is_enforced() { Tone::Good } else { Tone::Warn };
-        let safeguard = Cell::with_tone(view.safeguard.description(), paint);
+        let tone = if view.safeguard.is_enforced() { Tone::Good } else { Tone::Warn };
+        let safeguard = Cell::with_tone(view.safeguard.description(), tone);
         safeguards.push_row(vec![(&view.resource).into(), safeguard, (&view.containment).into()]);
     }
     for table in [sites, status::copies_table(std::slice::from_ref(t)), resources, safeguards] {

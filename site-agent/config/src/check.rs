@@ -50,7 +50,8 @@ pub struct Diagnostic {
     /// A key, or a table with its name, such as `[[ticket]] web`.
     #[serde(rename = "where")]
     pub location: String,
-    /// One-based. Set only for mistakes that the parser found.
+    /// The line in the config file, counted from 1. It is known only for mistakes that the parser
+    /// found.
     #[serde(skip)]
     pub line: Option<usize>,
     #[serde(rename = "next")]
@@ -82,7 +83,7 @@ pub fn check_config(config: &Config) -> Vec<Diagnostic> {
     checker.check_sockets(config);
     checker.check_guard(config);
     checker.check_sbd(config);
-    checker.check_dump(config);
+    checker.check_crash_dump(config);
     checker.check_fences(config);
     checker.check_alerts(config);
     checker.check_tickets(config);
@@ -129,11 +130,12 @@ impl ConfigChecker {
 
     fn check_tenant_and_site_names(&mut self, config: &Config) {
         for (key, value) in [("tenant", &config.tenant), ("site", &config.site)] {
-            // Both become DNS labels in certificates, so one rule serves both.
+            // The tenant is checked as a `MemberName` too, because both names become DNS labels in
+            // certificates.
             if let Err(e) = value.parse::<MemberName>() {
                 self.report_error(
                     key,
-                    format!("{value:?} is invalid: {}", e.why),
+                    format!("{value:?} is invalid: {}", e.reason),
                     format!("use {}", e.allowed),
                 );
             }
@@ -148,7 +150,7 @@ impl ConfigChecker {
             if let Err(e) = member.name.parse::<MemberName>() {
                 self.report_error(
                     &location,
-                    format!("the name is invalid: {}", e.why),
+                    format!("the name is invalid: {}", e.reason),
                     format!("use {}", e.allowed),
                 );
             }
@@ -296,15 +298,17 @@ impl ConfigChecker {
                 hint,
             );
         }
-        // A dead node is detected after 1.5 token timeouts. Only then does another agent renew.
-        let blip_budget = self.timing.max_tolerated_outage(self.timing.stop_budget);
+        // If the node with the active agent dies, the others notice after 1.5 token timeouts.
+        // Nobody renews the site's lease until then, so the lease must survive that gap.
+        let tolerated_outage = self.timing.max_tolerated_outage(self.timing.stop_budget);
         let renewal_gap = cluster.token_ms.map(|ms| std::time::Duration::from_millis(ms) * 3 / 2);
-        if let Some(renewal_gap) = renewal_gap.filter(|renewal_gap| *renewal_gap > blip_budget) {
+        if let Some(renewal_gap) = renewal_gap.filter(|renewal_gap| *renewal_gap > tolerated_outage)
+        {
             let message = format!(
                 "the loss of one node can move the tickets to another site: it is noticed after \
                  {}, and a lease survives only {} without renewal",
                 format_exact_duration(renewal_gap),
-                format_exact_duration(blip_budget)
+                format_exact_duration(tolerated_outage)
             );
             self.report_warning(
                 "[cluster] token-ms",
@@ -406,7 +410,8 @@ impl ConfigChecker {
             );
             self.report_error("timing", message, format!("{}{promise_hint}", violation.hint));
         }
-        // R16 shortens the lease of a site's other nodes. It must still outlast one late renewal.
+        // The nodes of a site get a shorter lease than its agent, to allow for clock drift (R16).
+        // That shorter lease must still cover one missed renewal and a complete stop.
         let stop = timing.watchdog_with_drift() + timing.stop_budget;
         let needed = stop + timing.renew_interval * 2 + timing.rtt_max;
         if config.cluster.is_some()
@@ -609,7 +614,7 @@ mod tests {
     }
 
     #[test]
-    fn token_timeout_exceeding_blip_budget_warns() {
+    fn token_timeout_exceeding_tolerated_outage_warns() {
         for (ms, warns) in [(600, false), (20_000, true)] {
             let text = format!(
                 "tenant = 't'\nsite = 's'\nnode = 'n'\nprofile = 'lan'\ncluster.token-ms = {ms}\n\

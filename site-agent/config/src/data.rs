@@ -40,7 +40,8 @@ pub(crate) fn deserialize_copies<'de, D: Deserializer<'de>>(
 }
 
 impl DataConfig {
-    /// Returns the copies configured at `site`. A standalone local site has an implicit copy.
+    /// Returns the copies of the data at `site`. If that is the local site and a single machine, it
+    /// has a copy even without an entry in `sites`.
     pub fn copies_at_site(&self, config: &Config, site: &str) -> Vec<CopyName> {
         let named = self.sites.keys().filter_map(|key| key.parse::<CopyName>().ok());
         let mut copies: Vec<_> = named.filter(|copy| copy.site() == site).collect();
@@ -261,7 +262,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the formatted limit, or the error message. The profile's lease is one second.
+    /// Parses a config whose `[ticket.data]` has the keys in `table`, and returns the formatted
+    /// `max-loss` or the error message. The config's lease is one second.
     fn parse_max_loss(table: &str) -> Result<String, String> {
         let member =
             |name, n| format!("{{ name = '{name}', role = 'site', addresses = ['10.0.0.{n}:1'] }}");

@@ -1,9 +1,9 @@
 //! Values derived from the configuration: timing, founding plan, policies, digest and paths.
 //!
-//! The *digest* covers exactly what must be equal at all sites: the tenant, the effective lease
-//! times, the members, and the tickets' names and policies. Members compare it in their hello, so
-//! they notice early if only one site's file was edited. The order in the file does not affect it,
-//! and neither does writing out a default.
+//! The *digest* is a hash of the settings that must be equal at all sites: the tenant, the
+//! effective lease times, the members, and each ticket's name, policy, `max-loss` and evacuation
+//! order. Members compare digests when they connect, so they notice early if only one site's file
+//! was edited. Reordering the tables or writing out a default does not change the digest.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,8 @@ use tierce_ticket::timing::{Profile, Timing};
 use crate::types::{Config, SiteKind, TicketConfig};
 use crate::values::Manager;
 
-/// The default profile: wide area, which is slow but safe.
+/// The wide-area profile is the default, because it tolerates slow links. The price is a slower
+/// takeover.
 pub(crate) const DEFAULT_PROFILE: Profile = Profile::Wan;
 const DEFAULT_MOVE_COOLDOWN: Duration = Duration::from_hours(1);
 
@@ -238,7 +239,8 @@ impl Config {
         self.data.join("tenant-ca")
     }
 
-    /// Holds the encrypted set-up data of the invitations that this machine has issued.
+    /// Returns the directory that stores the encrypted set-up data for each invitation that this
+    /// machine has issued.
     pub fn invitations_dir(&self) -> PathBuf {
         self.data.join("invitations")
     }
@@ -269,8 +271,9 @@ impl Config {
         self.control.clone().unwrap_or_else(|| self.data.join("control.sock"))
     }
 
-    /// Holds every file that a stop reads or writes. Located in `/run`, so that no stop waits for a
-    /// disk; unprivileged agents use the data directory instead.
+    /// Returns the directory for the files that are needed to stop a ticket's services. It is under
+    /// `/run`, so that a stop never waits for a disk. An agent that is not root cannot write there,
+    /// and uses the data directory instead.
     pub fn runtime_dir(&self) -> PathBuf {
         if nix::unistd::geteuid().is_root() {
             format!("/run/tierce/{}-{}", self.tenant, self.site).into()

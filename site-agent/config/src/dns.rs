@@ -8,12 +8,11 @@ use crate::limits::DEFAULT_DNS_TTL_SECS;
 use crate::types::DnsConfig;
 
 impl DnsConfig {
-    /// Builds the term-independent update settings for `site`. Reads the key file.
+    /// Builds the settings with which `site` updates the DNS records. Reads the key file from disk.
     ///
     /// # Errors
     ///
-    /// Fails if a name is invalid, the key file is unusable, or not exactly one of `server` and
-    /// `route53` is set.
+    /// Fails if a DNS name or `site` is invalid, or if the primary's settings cannot be loaded.
     pub fn load_settings(&self, site: &str) -> Result<Settings, DnsError> {
         let invalid = |message: String| DnsError::InvalidInput { reason: message };
         let name = |text: &str| {

@@ -66,7 +66,7 @@ pub(crate) enum SyncCommitSupport {
 pub struct BuiltinDriver {
     /// The values of `driver` that select this driver.
     pub(crate) names: &'static [&'static str],
-    /// Bash source code.
+    /// The driver's Bash source code, including the libraries that it uses.
     pub script: &'static str,
     pub(crate) offset_unit: Unit,
     /// Determines whether the driver can honour `max-loss = "0"`.
@@ -82,7 +82,7 @@ pub struct BuiltinDriver {
 
 impl fmt::Debug for BuiltinDriver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The script would flood a log.
+        // `script` is left out, because its source code would flood a log.
         f.debug_struct("BuiltinDriver").field("names", &self.names).finish_non_exhaustive()
     }
 }

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use tierce_ticket::timing::{Timing, format_exact_duration};
 
-/// Formats inequalities I1 to I5, each marked `holds` or `FAILS`, followed by a summary.
+/// Formats the timing inequalities (I1 to I5 in docs/protocol.md), each marked `holds` or `FAILS`,
+/// followed by a summary.
 pub fn explain_timing(timing: &Timing) -> String {
-    let holder_time = timing.usable_lease();
+    let usable_lease = timing.usable_lease();
     let watchdog = timing.watchdog_with_drift();
     let stop_time = timing.stop_budget + watchdog + timing.wake_up_latency;
     let renewal_time = timing.renew_interval * timing.tolerated_losses + timing.rtt_max;
-    let budget = holder_time.saturating_sub(timing.watchdog).saturating_sub(timing.stop_budget);
+    let budget = usable_lease.saturating_sub(timing.watchdog).saturating_sub(timing.stop_budget);
     let idle = timing.renew_interval * timing.tolerated_losses;
     let mut out = String::new();
     let mut write_rule = |holds: bool, rule: &str, description: &str, formula: String| {
@@ -25,7 +26,7 @@ pub fn explain_timing(timing: &Timing) -> String {
         "a holder's lease ends before any voter's promise, for any clock drift up to rho",
         format!(
             "H = T(1-rho)/(1+rho) - g = {} for T = {}, rho = {}, g = {} (at least {})",
-            format_exact_duration(holder_time),
+            format_exact_duration(usable_lease),
             format_exact_duration(timing.promise),
             format_ppm_as_percent(timing.rho_ppm),
             format_exact_duration(timing.slack),
@@ -33,7 +34,7 @@ pub fn explain_timing(timing: &Timing) -> String {
         ),
     );
     write_rule(
-        stop_time <= holder_time,
+        stop_time <= usable_lease,
         "I2",
         "dependents are stopped, or the node is reset, before the lease ends",
         format!(
@@ -42,7 +43,7 @@ pub fn explain_timing(timing: &Timing) -> String {
             format_exact_duration(watchdog),
             format_exact_duration(timing.wake_up_latency),
             format_exact_duration(stop_time),
-            format_exact_duration(holder_time)
+            format_exact_duration(usable_lease)
         ),
     );
     write_rule(
@@ -77,9 +78,9 @@ pub fn explain_timing(timing: &Timing) -> String {
             format_exact_duration(timing.promise)
         ),
     );
-    let blip = timing.max_tolerated_outage(timing.stop_budget);
+    let tolerated_outage = timing.max_tolerated_outage(timing.stop_budget);
     let worst_takeover = timing.worst_case_takeover(timing.rtt_max, Duration::ZERO);
-    let stop_after = holder_time.saturating_sub(watchdog).saturating_sub(timing.stop_budget);
+    let stop_after = usable_lease.saturating_sub(watchdog).saturating_sub(timing.stop_budget);
     let _ = write!(
         out,
         "\nA site renews every {}. A cut shorter than {} never moves a ticket (blip budget).\n\
@@ -88,9 +89,9 @@ pub fn explain_timing(timing: &Timing) -> String {
          After a crash another site takes over within {} and two syncs of a disk (T + 2 \
          RTT_max).\n",
         format_exact_duration(timing.renew_interval),
-        format_exact_duration(blip),
+        format_exact_duration(tolerated_outage),
         format_exact_duration(stop_after),
-        format_exact_duration(holder_time),
+        format_exact_duration(usable_lease),
         format_exact_duration(worst_takeover)
     );
     out

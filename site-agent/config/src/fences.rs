@@ -4,27 +4,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tierce_fencing::{Device, FencingError, Level, Target};
+use tierce_fencing::{Device, FencingError, FencingLevel, LevelTarget};
 use tierce_guard_client::GuardMode;
 use tierce_ticket::configuration::Role;
 use tierce_ticket::ids::MemberName;
 use tierce_ticket::remote_fencing::PowerOffPolicy;
 
-use crate::check::{ConfigChecker, DiagnosticLevel as Severity};
+use crate::check::{ConfigChecker, DiagnosticLevel};
 use crate::error_context::closest_match;
 use crate::limits::MIN_SITE_FENCE_TIMEOUT;
 use crate::types::{Config, FenceConfig};
 
 /// Fence agents whose default wait for a power-off exceeds the default device timeout.
-const SLOW_AGENTS: [&str; 3] = ["fence_aws", "fence_azure_arm", "fence_gce"];
+const SLOW_FENCE_AGENTS: [&str; 3] = ["fence_aws", "fence_azure_arm", "fence_gce"];
 
 impl FenceConfig {
     pub fn machine_names(&self) -> BTreeSet<String> {
         self.devices.iter().map(|device| device.machine.clone()).collect()
     }
 
-    /// The timeout for powering one machine on or off. Each level gets an equal share of twice the
-    /// longest device timeout, because it also lists the plugs and verifies the result.
+    /// Returns the timeout for powering one machine on or off, at least `MIN_SITE_FENCE_TIMEOUT`.
+    /// It allows twice the longest device timeout for each fencing level, because a device must
+    /// also list its plugs and verify the result.
     pub fn power_timeout(&self) -> Duration {
         let (devices, _) = self.build_topology().unwrap_or_default();
         let longest = devices.iter().filter_map(Device::longest_timeout).max().unwrap_or_default();
@@ -38,12 +39,13 @@ impl FenceConfig {
     /// # Errors
     ///
     /// Fails if a device has an invalid agent name or parameter.
-    pub fn build_topology(&self) -> Result<(Vec<Device>, Vec<Level>), FencingError> {
+    pub fn build_topology(&self) -> Result<(Vec<Device>, Vec<FencingLevel>), FencingError> {
         let mut levels: BTreeMap<(&str, u8), Vec<String>> = BTreeMap::new();
         let mut devices = Vec::new();
         for (n, device) in (1..).zip(&self.devices) {
             let name = format!("{} {} {n}", self.site, device.machine);
-            // Passing the plug as a separate parameter avoids escaping its name.
+            // The plug gets its own parameter, because its name would need escaping inside
+            // `pcmk_host_map`.
             let plug = device.plug.iter().map(|plug| ("plug", plug.clone()));
             let hosts = plug.chain([("pcmk_host_list", device.machine.clone())]);
             let params = device.params.iter().map(|(name, value)| (name.as_str(), value.clone()));
@@ -51,8 +53,8 @@ impl FenceConfig {
             let level = (device.machine.as_str(), device.level.unwrap_or(1));
             levels.entry(level).or_default().push(name);
         }
-        let level = |((machine, index), devices): ((&str, u8), _)| Level {
-            target: Target::Node(machine.to_owned()),
+        let level = |((machine, index), devices): ((&str, u8), _)| FencingLevel {
+            target: LevelTarget::Node(machine.to_owned()),
             index,
             devices,
         };
@@ -62,7 +64,7 @@ impl FenceConfig {
 
 impl Config {
     /// Maps each site that this one can fence to the condition for fencing it.
-    pub fn fencing_triggers(&self) -> BTreeMap<MemberName, PowerOffPolicy> {
+    pub fn power_off_policies(&self) -> BTreeMap<MemberName, PowerOffPolicy> {
         let entry = |f: &FenceConfig| Some((f.site.parse().ok()?, f.when));
         self.fences.iter().filter_map(entry).collect()
     }
@@ -87,7 +89,7 @@ impl ConfigChecker {
                 self.report_error("[sbd]", message, "rename that node");
             }
         }
-        if node.guard.margin() != self.timing.watchdog {
+        if node.guard.last_resort_margin() != self.timing.watchdog {
             self.report_error(
                 "[sbd]",
                 "`guard-margin-ms` differs from `watchdog`",
@@ -102,7 +104,7 @@ impl ConfigChecker {
         }
     }
 
-    pub(crate) fn check_dump(&mut self, config: &Config) {
+    pub(crate) fn check_crash_dump(&mut self, config: &Config) {
         let Some(dump) = config.node_settings().and_then(|node| node.dump) else { return };
         if dump.reload_command.first().is_none_or(String::is_empty) {
             let hint = "remove that key, or name the command that reloads the crash kernel";
@@ -149,7 +151,7 @@ impl ConfigChecker {
                 .iter()
                 .filter(|device| !device.params.contains_key("pcmk_off_timeout"))
             {
-                if SLOW_AGENTS.contains(&device.agent.trim_start_matches("stonith:")) {
+                if SLOW_FENCE_AGENTS.contains(&device.agent.trim_start_matches("stonith:")) {
                     let message =
                         format!("{} may need over a minute for {}", device.agent, device.machine);
                     self.report_warning(
@@ -173,7 +175,7 @@ impl ConfigChecker {
                     let message = format!("{machines} count as all machines of {}", fence.site);
                     let hint =
                         "a machine that is not listed here keeps running when the site is fenced";
-                    self.report(Severity::Info, &location, message, hint);
+                    self.report(DiagnosticLevel::Info, &location, message, hint);
                 }
                 Err(e) => self.report_error(&location, e.to_string(), "see the agent's own help"),
             }
@@ -186,7 +188,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::{VALID_TOML, check, parse_toml};
+    use crate::{VALID_TOML, check_config, parse_toml};
 
     const FENCE_TOML: &str = r#"
 [[fence]]
@@ -220,13 +222,13 @@ params = { ip = "10.9.0.10" }
     #[test]
     fn devices_of_one_machine_share_a_level() {
         let config = fence_config_with_edit("", "");
-        assert!(check_config(&config).iter().all(|diagnostic| diagnostic.level != Severity::Error));
+        assert!(check_config(&config).iter().all(|d| d.level != DiagnosticLevel::Error));
         let (devices, levels) = config.fences[0].build_topology().expect("sound");
         assert_eq!(devices.len(), 3);
         let sizes: Vec<_> = levels.iter().map(|level| level.devices.len()).collect();
         assert_eq!(sizes, [1, 2]);
         assert_eq!(
-            config.fencing_triggers().into_values().collect::<Vec<_>>(),
+            config.power_off_policies().into_values().collect::<Vec<_>>(),
             [PowerOffPolicy::Early]
         );
         let named = fence_config_with_edit("plug = \"3\"", "plug = \"web: 1\"");

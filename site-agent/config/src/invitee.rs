@@ -12,8 +12,8 @@ pub struct InviteeConfig {
 }
 
 impl Config {
-    /// Builds the file for another node of this site. `self` must be `text` parsed without
-    /// defaults.
+    /// Builds the `agent.toml` for another node of this site. `text` is the inviter's file, and
+    /// `self` must be the result of `parse_toml(text)`, which does not fill in derived defaults.
     ///
     /// # Errors
     ///
@@ -31,7 +31,8 @@ impl Config {
         })
     }
 
-    /// Builds the file for another site, or its first node. `self` must be `text` parsed without
+    /// Builds the `agent.toml` for another site, or for its first node. `text` is the inviter's
+    /// file, and `self` must be the result of `parse_toml(text)`, which does not fill in derived
     /// defaults.
     ///
     /// # Errors
@@ -44,7 +45,8 @@ impl Config {
     ) -> Result<InviteeConfig, toml::ser::Error> {
         let mut omitted_tables = Vec::new();
         let has_nodes = !site.nodes.is_empty();
-        // The quorum settings apply only to a site of the same size.
+        // `[cluster]` is passed on only to a site with the same number of nodes, because its quorum
+        // settings depend on that number.
         let is_same_size = site.nodes.len() == self.local_site_nodes().len();
         if self.cluster.is_some() && !is_same_size {
             omitted_tables.push("[cluster]".to_owned());
@@ -58,7 +60,9 @@ impl Config {
             omitted_tables.push("[[fence]]".to_owned());
         }
         for ticket in &mut self.tickets {
-            // Router ids, next hops and the addresses behind a name differ from site to site.
+            // DNS and route tables are never passed on, because their addresses, router ids and
+            // next hops differ between sites. A site with nodes also keeps its service address and
+            // resources in its CIB instead of this file.
             let removed = [
                 ("[ticket.dns]", ticket.dns.take().is_some()),
                 ("[ticket.bgp]", ticket.bgp.take().is_some()),
@@ -119,12 +123,14 @@ impl Config {
         };
         let kept: Vec<_> = tables.filter(|table| !is_bare(table) || table == "[cluster]").collect();
         let short = kept.join("\n\n") + "\n";
-        // A value of several lines can look like an empty table.
+        // Part of a multi-line string can look like an empty table and be dropped by mistake. So
+        // the short text is used only if it parses to the same configuration.
         Ok(if toml::from_str::<Self>(&short).as_ref() == Ok(self) { short } else { full })
     }
 }
 
-/// The inviter's own address is of no use to another machine.
+/// Returns the unspecified address of `listen`'s family, with `port`. The invitee listens on it,
+/// because it cannot bind the inviter's own IP address.
 fn wildcard_address(listen: SocketAddr, port: u16) -> SocketAddr {
     match listen {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, port).into(),

@@ -63,7 +63,7 @@ pub use values::{AlertKind, GateMode, LossLimit, Manager, RoutingDaemon};
 pub const MAX_FILE_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Bounds the misspelt values that one check reports, because each costs another parse of the file.
-const MAX_CORRECTIONS: usize = 16;
+const MAX_MISSPELT_VALUES: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
@@ -73,9 +73,9 @@ pub enum ConfigError {
     #[error("{}: line {line}, column {column}: {message}", path.display())]
     Syntax {
         path: PathBuf,
-        /// One-based.
+        /// The line of the mistake, counted from 1.
         line: usize,
-        /// One-based, in characters.
+        /// The column of the mistake, counted in characters from 1.
         column: usize,
         /// Includes a spelling suggestion where one exists.
         message: String,
@@ -127,8 +127,9 @@ impl Config {
             let candidates = [config.replacement_ca_dir(), config.initial_ca_dir()];
             config.ca_dir = candidates.into_iter().find(|dir| dir.is_dir());
         }
-        // Each node runs its own guard. A guard for a standby agent would release the ticket that
-        // the active agent holds.
+        // At a multi-node site the node process runs the guard, so the agent's own guard is turned
+        // off. Otherwise the guard of a standby agent would release the ticket that the active
+        // agent holds.
         if matches!(config.site_kind(), SiteKind::Nodes(_)) {
             config.guard.node_last_resort = config.guard.last_resort.replace(GuardMode::Off);
         }
@@ -150,7 +151,7 @@ impl Config {
                 Err(error) => error,
             };
             let correction = correct_misspelt_value(&text, &error)
-                .filter(|_| diagnostics.len() < MAX_CORRECTIONS);
+                .filter(|_| diagnostics.len() < MAX_MISSPELT_VALUES);
             let (corrected, diagnostic) =
                 correction.ok_or_else(|| syntax_error(&text, path, &error))?;
             text = corrected;
@@ -158,10 +159,10 @@ impl Config {
         }
     }
 
-    /// Returns the service addresses that the copy saved by `save_in_use_copy` has and `self`
-    /// lacks.
+    /// Returns the service addresses that have been removed from the configuration since
+    /// `save_in_use_copy` last saved it. Returns none if the saved copy cannot be loaded.
     pub fn removed_addresses(&self) -> Vec<IpAddr> {
-        let Ok(previous) = Self::load(&self.runtime_dir().join(IN_USE_FILE_NAME)) else {
+        let Ok(previous) = Self::load(&self.runtime_dir().join(IN_USE_CONFIG_FILE_NAME)) else {
             return Vec::new();
         };
         let service_addresses = |config: &Self| {
@@ -175,8 +176,9 @@ impl Config {
             .collect()
     }
 
-    /// Writes the settings in use to the runtime directory, and returns the path. The program that
-    /// stops services when the agent cannot needs them, and the original may be broken by then.
+    /// Saves this configuration in the runtime directory, and returns the path of the copy. The
+    /// guard's stop command reads the copy, so that it can stop the services even if somebody has
+    /// since broken `agent.toml`.
     ///
     /// # Errors
     ///
@@ -185,17 +187,18 @@ impl Config {
         let mut resolved = self.clone();
         resolved.resolve_paths(&std::env::current_dir()?.join("agent.toml"));
         let text = toml::to_string(&resolved).map_err(std::io::Error::other)?;
-        let path = resolved.runtime_dir().join(IN_USE_FILE_NAME);
+        let path = resolved.runtime_dir().join(IN_USE_CONFIG_FILE_NAME);
         AtomicWrite::volatile().write(&path, &text)?;
-        // The keeper of a root ticket falls back on this copy if the original is broken.
+        // With a root ticket, a second copy must survive a reboot: the initramfs starts the agent
+        // with that copy if `agent.toml` is broken.
         if resolved.root_ticket().is_some() {
-            AtomicWrite::durable().write(&resolved.data.join(IN_USE_FILE_NAME), &text)?;
+            AtomicWrite::durable().write(&resolved.data.join(IN_USE_CONFIG_FILE_NAME), &text)?;
         }
         Ok(path)
     }
 }
 
-pub const IN_USE_FILE_NAME: &str = "in-use.toml";
+pub const IN_USE_CONFIG_FILE_NAME: &str = "in-use.toml";
 
 /// Reads a config file without parsing it.
 ///

@@ -17,7 +17,8 @@ use crate::types::{
     ClusterConfig, Config, DumpConfig, MEMBER_PORT, MemberConfig, NodeConfig, SiteKind,
 };
 
-/// The node's socket is in the same directory as the agent's control socket.
+/// The default file name of the node process's socket, which is created next to the agent's control
+/// socket.
 pub const NODE_SOCKET_NAME: &str = "site.sock";
 
 impl NodeConfig {
@@ -123,7 +124,8 @@ impl Config {
         })
     }
 
-    /// Moves the node's last resort back into `[guard]`, where `parse` replaced it with `off`.
+    /// Restores `guard.last_resort` to the value in the config file. At a site with `nodes`,
+    /// `parse` moves that value to `node_last_resort` and leaves `off` in its place.
     #[must_use]
     pub fn with_configured_last_resort(mut self) -> Self {
         if !self.local_site_nodes().is_empty() {
@@ -134,28 +136,29 @@ impl Config {
 }
 
 /// Renders a node's settings as `agent.toml` fragments, with comments that say where each belongs.
-pub fn format_node_settings(file: &NodeSettings) -> String {
+pub fn format_node_settings(settings: &NodeSettings) -> String {
     let (if_enabled, defaults) = (|on: bool| on.then_some(true), GuardSettings::default());
     let cluster = ClusterConfig {
-        socket: Some(file.control_socket.clone()),
-        cib_dir: Some(file.state_dir.clone()),
-        key_files: Some(file.key_files.clone()),
-        metrics_address: file.metrics_address,
-        token_ms: file.token_ms,
-        two_node: if_enabled(file.two_node),
-        wait_for_all: if_enabled(file.wait_for_all),
-        tie_breaker: if_enabled(file.tie_breaker),
-        arbitrator: file.arbitrator.as_ref().map(|arbitrator| arbitrator.name.clone()),
-        fence_agent_dir: file.fence_agent_dir.clone(),
-        guard_margin_ms: Some(file.guard.margin_ms).filter(|ms| *ms != defaults.margin_ms),
+        socket: Some(settings.control_socket.clone()),
+        cib_dir: Some(settings.state_dir.clone()),
+        key_files: Some(settings.key_files.clone()),
+        metrics_address: settings.metrics_address,
+        token_ms: settings.token_ms,
+        two_node: if_enabled(settings.two_node),
+        wait_for_all: if_enabled(settings.wait_for_all),
+        tie_breaker: if_enabled(settings.tie_breaker),
+        arbitrator: settings.arbitrator.as_ref().map(|arbitrator| arbitrator.name.clone()),
+        fence_agent_dir: settings.fence_agent_dir.clone(),
+        guard_margin_ms: Some(settings.guard.margin_ms).filter(|ms| *ms != defaults.margin_ms),
         ..ClusterConfig::default()
     };
-    let mut text = format!("# At the top of agent.toml:\nnode = {}\n", Value::from(&*file.node));
-    if let Some(root) = &file.ocf_root {
+    let mut text =
+        format!("# At the top of agent.toml:\nnode = {}\n", Value::from(&*settings.node));
+    if let Some(root) = &settings.ocf_root {
         let _ = writeln!(text, "ocf-root = {}", Value::from(&*root.to_string_lossy()));
     }
     text += "\n# In the [[member]] of this site:\nnodes = [\n";
-    for node in &file.nodes {
+    for node in &settings.nodes {
         let addresses: Vec<String> = node.addresses.iter().map(ToString::to_string).collect();
         let (name, addresses) = (Value::from(&*node.name), Value::from(addresses));
         let votes =
@@ -165,8 +168,8 @@ pub fn format_node_settings(file: &NodeSettings) -> String {
     }
     let cluster = toml::to_string(&cluster).unwrap_or_default();
     let _ = write!(text, "]\n\n# At the end:\n[cluster]\n{cluster}");
-    if file.guard.last_resort != defaults.last_resort {
-        let last_resort = Value::from(file.guard.last_resort.to_string());
+    if settings.guard.last_resort != defaults.last_resort {
+        let last_resort = Value::from(settings.guard.last_resort.to_string());
         let _ = writeln!(text, "\n[guard]\nlast-resort = {last_resort}");
     }
     text

@@ -1,4 +1,5 @@
-//! The order between tickets: the keys `group` and `after`.
+//! Computes and validates the order in which an evacuation moves tickets, from their `group` and
+//! `after` keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,8 @@ impl TicketConfig {
 }
 
 impl Config {
-    /// Covers only the tickets that set `group` or `after`.
+    /// Returns each ticket's place in an evacuation. Tickets that set neither `group` nor `after`
+    /// are left out.
     pub fn ticket_order(&self) -> BTreeMap<String, EvacuationOrderView> {
         let ranks = topological_ranks(&self.tickets);
         let view = |ticket: &TicketConfig| EvacuationOrderView {
@@ -32,8 +34,9 @@ impl Config {
     }
 }
 
-/// The length of the longest chain of tickets before each name, by Kahn's algorithm. A group has
-/// the rank of its last ticket. A name in or behind a cycle has no rank.
+/// Ranks ticket and group names with Kahn's algorithm. A ticket's rank is the length of the longest
+/// chain of tickets that must move before it. A group has the highest rank of its tickets. Names
+/// that are in a cycle, or depend on one, are missing from the result.
 fn topological_ranks(tickets: &[TicketConfig]) -> BTreeMap<&str, u32> {
     #[derive(Default)]
     struct Vertex<'a> {
@@ -77,7 +80,7 @@ impl ConfigChecker {
             let location = |key: &str| format!("[[ticket]] {}, {key}", ticket.name);
             if let Some(group) = ticket.group.as_deref() {
                 if let Err(e) = group.parse::<TicketName>() {
-                    let message = format!("the name is invalid: {}", e.why);
+                    let message = format!("the name is invalid: {}", e.reason);
                     self.report_error(&location("group"), message, format!("use {}", e.allowed));
                 } else if tickets.contains(group) {
                     let message = format!("`{group}` is also the name of a ticket");
@@ -115,7 +118,7 @@ impl ConfigChecker {
 mod tests {
     use super::*;
     use crate::tests::valid_config;
-    use crate::{DiagnosticLevel, check};
+    use crate::{DiagnosticLevel, check_config};
 
     /// Each tuple is a name, a group and space-separated predecessors.
     fn config_with_tickets(tickets: &[(&str, &str, &str)]) -> Config {

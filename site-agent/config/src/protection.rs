@@ -40,7 +40,9 @@ impl Config {
 }
 
 impl TicketConfig {
-    /// Completes classified `resources` with the ticket's data, loss policy and stop timeouts.
+    /// Builds the ticket's inventory from `resources`, whose containment the caller has determined.
+    /// Adds the ticket's database as a resource, and sums up the stop timeouts. With the `freeze`
+    /// policy, every resource counts as uncontained.
     pub fn build_inventory(&self, resources: impl Iterator<Item = Resource>) -> Inventory {
         let primary = self.data.iter().map(|data| match data.driver {
             DataDriver::Builtin(..) => Containment::SelfProtected,
@@ -71,8 +73,8 @@ impl TicketConfig {
 }
 
 impl ConfigChecker {
-    /// Only warns of unaccepted risks, because a restarted agent must still be able to load its
-    /// file.
+    /// Reports resources that could outlive the ticket's lease. These are warnings, because an
+    /// error would prevent a restarted agent from loading its configuration.
     pub(crate) fn check_protection(
         &mut self,
         config: &Config,

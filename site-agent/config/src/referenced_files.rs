@@ -1,5 +1,8 @@
-//! Checks the keys, certificates, programs and users that the file names, and who may read the
-//! keys. They are not part of the file: a start can depend on them, but a reload does not.
+//! Checks the keys, certificates, programs and users that `agent.toml` refers to, and that secrets
+//! are not readable by other users.
+//!
+//! The results depend on the state of the machine, so loading or reloading the configuration does
+//! not run these checks. `tierce config check` and `tierce doctor` run them.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -176,7 +179,8 @@ fn find_secret_location(config: &Config) -> Option<String> {
     let fence = config.fences.iter().find(|f| f.devices.iter().any(|d| has_secret(&d.params)));
     let resources = config.tickets.iter().flat_map(|t| t.resources.iter().map(move |r| (t, r)));
     let mut resources = resources.filter(|(_, r)| has_secret(&r.params));
-    // The URL of a webhook is its password.
+    // A recipient that is a URL counts as a secret, because anyone who knows a webhook's URL can
+    // post to it.
     let is_url = |recipient: &String| recipient.contains("://");
     let alert =
         config.alerts.iter().find(|a| has_secret(&a.params) || a.recipient.iter().any(is_url));

@@ -39,7 +39,8 @@ impl Config {
         require_unchanged(self.guard == new.guard, "guard", restart);
         let root = |c: &Config| c.root_ticket().map(|ticket| ticket.name.clone());
         require_unchanged(root(self) == root(new), "the root ticket", "reboot the machine");
-        // The node process validates changes to its own settings.
+        // Other keys of `[cluster]` are not compared here, because the node process decides which
+        // of them it can reload.
         require_unchanged(self.site_kind() == new.site_kind(), "cluster", restart);
         require_unchanged(self.node == new.node, "node", restart);
         require_unchanged(
@@ -62,7 +63,8 @@ impl Config {
         refused
     }
 
-    /// Maps each resource that `new` assigns to another ticket to its current ticket.
+    /// Finds the resources that `new` moves to a different ticket. Maps the id of each to the
+    /// ticket that it belongs to in `self`.
     pub fn reassigned_resources(&self, new: &Config) -> BTreeMap<String, String> {
         let assignments = |config: &Config| -> BTreeMap<_, _> {
             let tickets = config.tickets.iter();
@@ -78,7 +80,7 @@ impl Config {
         self.tickets.iter().filter(|t| t.has_freeze_policy()).map(|t| t.name.clone()).collect()
     }
 
-    /// Includes added and removed tickets. Used only for the response to a reload.
+    /// Returns the sorted names of the tickets that `new` adds, removes or changes.
     pub fn changed_tickets(&self, new: &Config) -> Vec<String> {
         let mut names: Vec<String> =
             self.tickets.iter().chain(&new.tickets).map(|t| t.name.clone()).collect();

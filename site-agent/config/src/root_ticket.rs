@@ -1,4 +1,5 @@
-//! The rules for a file with a root ticket (docs/early-start.md).
+//! Validates a configuration with a root ticket, which the machine must hold before it mounts its
+//! root file system (docs/early-start.md).
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,7 +12,8 @@ use crate::types::{Config, TicketConfig};
 
 /// The mount point of the machine's local disk in the initramfs.
 pub const INITRAMFS_DATA_DIR: &str = "/var/lib/tierce";
-/// The lease that the example and the tests use. A shorter one may expire during the boot.
+/// A shorter lease gets a warning, because it may expire during the boot. The example
+/// `early-start.toml` and the tests use this value.
 const RECOMMENDED_BOOT_LEASE: Duration = Duration::from_secs(30);
 const INITRAMFS_FENCE_AGENTS: [&str; 2] = ["fence_tierce_ipmi", "fence_tierce_redfish"];
 

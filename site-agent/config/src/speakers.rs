@@ -9,8 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tierce_bgp::{
-    Asn, BfdConfig, BfdPath as HopMode, BgpError, IpNet, MedBase, SpeakerConfig, TcpAuth,
-    TcpAuthKey,
+    Asn, BfdConfig, BgpError, HopMode, IpNet, MedBase, SpeakerConfig, TcpAuth, TcpAuthKey,
 };
 use tierce_ospf::{Algorithm, AnnounceMethod};
 use tierce_routing::{AnnounceError, Backend, DaemonConfig};
@@ -22,7 +21,7 @@ use crate::limits::DEFAULT_BGP_HOLD_TIME;
 use crate::types::{BgpConfig, BgpPeerConfig, OspfConfig, RouteConfig, RouterConfig};
 use crate::values::RoutingDaemon;
 
-/// Bounds the read of a key file. The protocols accept only shorter keys.
+/// At most this much of a key file is read. Every valid BGP or OSPF key is shorter.
 const MAX_SECRET_BYTES: u64 = 256;
 
 #[derive(Debug, thiserror::Error)]
@@ -66,8 +65,8 @@ impl RouteConfig {
         }
     }
 
-    /// Returns a string that is equal for routes that differ only in prefix, and so can share a
-    /// speaker.
+    /// Returns a key that covers all settings except the prefix. Routes with equal keys can share
+    /// one speaker.
     pub fn speaker_identity(&self) -> String {
         let mut without_prefix = self.clone();
         let prefix = match &mut without_prefix {
@@ -221,7 +220,8 @@ impl RouterConfig {
     }
 }
 
-/// Returns the trimmed first line. Only the file's owner may have access to it.
+/// Returns the trimmed first line of the file. Fails if that line is empty, or if anyone but the
+/// owner has access to the file.
 fn read_secret(path: &std::path::Path) -> Result<Vec<u8>, RouteConfigError> {
     let key_error =
         |reason: KeyFileError| RouteConfigError::KeyFile { path: path.to_owned(), reason };

@@ -253,7 +253,8 @@ impl ConfigChecker {
         }
     }
 
-    /// At a site of many nodes, the agent runs on one node and the service may run on another.
+    /// Rejects the ticket settings that a multi-node site must keep in its CIB. The agent cannot
+    /// apply them, because the service may run on a different node than the agent.
     fn check_multi_node_ticket(&mut self, config: &Config, ticket: &TicketConfig, location: &str) {
         let hint = "put it into the site's CIB, with an rsc_ticket constraint";
         if !ticket.resources.is_empty() {
@@ -307,7 +308,7 @@ impl ConfigChecker {
                 },
             ),
             Err(DnsError::InvalidInput { reason: message }) => {
-                self.report_error(location, message, "correct it")
+                self.report_error(location, message, "correct it");
             }
             Err(other) => self.report_error(location, other.to_string(), "correct it"),
             Ok(_) if dns.key_file.is_none() && is_remote => self.report_warning(

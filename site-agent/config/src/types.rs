@@ -183,7 +183,7 @@ pub struct FenceConfig {
     /// When to fence it. "proof" (default): when a ticket with `regrant = "fenced"` needs the
     /// proof. "early": as soon as no majority hears the site and it must have begun to stop its
     /// services.
-    #[serde(default = "values::default_fence_trigger", with = "values::SwitchOffDef")]
+    #[serde(default = "values::default_fence_trigger", with = "values::PowerOffPolicyDef")]
     pub when: PowerOffPolicy,
     /// The devices of all its machines. A machine that is missing here keeps running.
     #[serde(default, rename = "device")]
@@ -370,7 +370,7 @@ pub struct AddressConfig {
     pub gate: GateMode,
     /// What happens to packets while the gate is closed. "drop" (default): they get no answer.
     /// "reject": they get a TCP reset or an ICMP error.
-    #[serde(default, with = "values::WhenShutDef")]
+    #[serde(default, with = "values::ShutPolicyDef")]
     pub when_shut: ShutPolicy,
 }
 
@@ -504,7 +504,7 @@ pub struct RouterConfig {
     #[serde(deserialize_with = "values::deserialize_prefix")]
     pub prefix: IpNet,
     /// The routing protocol: "bgp" (default) or "ospf".
-    #[serde(default = "values::default_routing_protocol", with = "values::SpeaksDef")]
+    #[serde(default = "values::default_routing_protocol", with = "values::RoutingProtocolDef")]
     pub speaks: RoutingProtocol,
     /// How to reach the daemon: BIRD's control socket, FRR's socket directory, the address of
     /// `GoBGP`'s API, or the path of `ExaBGP`'s pipes without the suffix. Default: the daemon's own
@@ -660,7 +660,8 @@ impl GuardConfig {
         self.last_resort.clone().unwrap_or(GuardMode::KILL)
     }
 
-    /// False at a site with `nodes`, where the node process runs the guard.
+    /// Returns whether the agent has a guard of its own. Always false at a site with `nodes`, where
+    /// the node process runs the guard.
     pub fn is_enabled(&self) -> bool {
         self.last_resort != Some(GuardMode::Off)
     }

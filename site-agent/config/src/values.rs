@@ -51,25 +51,26 @@ tierce_ticket::keywords! {
 
     /// A routing daemon that can announce a ticket's route.
     pub enum RoutingDaemon {
-        /// BIRD, through its control socket and a kernel table.
+        /// Tierce controls BIRD through its control socket and a kernel routing table.
         Bird = "bird",
-        /// FRR, through its socket directory.
+        /// Tierce controls FRR through the sockets in its socket directory.
         Frr = "frr",
-        /// GoBGP, through its API.
+        /// Tierce controls GoBGP through its API.
         GoBgp = "gobgp",
-        /// ExaBGP, through its pipes.
+        /// Tierce controls ExaBGP through its named pipes.
         ExaBgp = "exabgp",
     }
 }
 
-/// The key `max-loss`. [`crate::DataConfig::max_loss`] combines it with the driver's unit.
+/// How much data a failover may lose, as written in the key `max-loss`.
+/// [`crate::DataConfig::max_loss`] combines it with the driver's unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LossLimit {
-    /// "0", which fits every unit.
+    /// No write may be lost. Written as "0", without a unit.
     Zero,
     /// An amount of the store's log, such as "16MiB".
     Amount(Amount),
-    /// The writes of a period, such as "30s".
+    /// The writes of this much time may be lost, such as "30s".
     Time(Span),
 }
 
@@ -78,7 +79,8 @@ impl Serialize for LossLimit {
         match *self {
             Self::Zero => serializer.serialize_str("0"),
             Self::Amount(amount) => {
-                // The short form rounds bytes up, which would raise the limit.
+                // The short form, such as "16MiB", rounds up and could raise the limit. So it is
+                // used only if it is exact.
                 let short = format!("{amount:#}");
                 let is_exact = short.parse::<Amount>().is_ok_and(|parsed| parsed == amount);
                 serializer.serialize_str(&if is_exact {
@@ -131,11 +133,9 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-// Serde definitions and defaults for enums of other crates.
-
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "PowerOffPolicy", rename_all = "kebab-case")]
-pub(crate) enum SwitchOffDef {
+pub(crate) enum PowerOffPolicyDef {
     #[serde(rename = "proof")]
     WhenProofNeeded,
     Early,
@@ -147,7 +147,7 @@ pub(crate) fn default_fence_trigger() -> PowerOffPolicy {
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "ShutPolicy", rename_all = "kebab-case")]
-pub(crate) enum WhenShutDef {
+pub(crate) enum ShutPolicyDef {
     Drop,
     Reject,
 }
@@ -165,7 +165,7 @@ pub(crate) fn default_network_kind() -> NetworkKind {
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "RoutingProtocol", rename_all = "kebab-case")]
-pub(crate) enum SpeaksDef {
+pub(crate) enum RoutingProtocolDef {
     Bgp,
     Ospf,
 }

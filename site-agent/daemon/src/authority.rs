@@ -31,10 +31,11 @@ pub(crate) enum CertificateError {
     NotRenewed { remaining: Duration, cause: Box<Self> },
 }
 
-/// The site that has the authority's directory serves joins and renewals for the others.
+/// Starts serving invitations and, at the site that has the CA directory, joins and renewals.
 ///
-/// That site refuses a change of authority. So does a multi-node site, because its other nodes
-/// would keep their old certificates.
+/// Also makes the member refuse a switch to another certificate authority in two cases: this site
+/// is the authority, or it has several nodes, of which the others would keep their old
+/// certificates.
 pub(crate) fn configure_authority(
     host: &Host,
     member: &MemberHandle,
@@ -49,7 +50,8 @@ pub(crate) fn configure_authority(
     serve_invitations_and_joins(host.link(), config);
 }
 
-/// Deletes the invitations of machines that the file no longer lists. They contain keys.
+/// Deletes the invitations of machines that agent.toml no longer lists, because invitations contain
+/// secret keys.
 pub(crate) fn withdraw_stale_invitations(config: &Config) {
     let nodes = config.members.iter().flat_map(|member| &member.nodes).map(|node| &*node.name);
     let listed: Vec<&str> = config.members.iter().map(|m| &*m.name).chain(nodes).collect();

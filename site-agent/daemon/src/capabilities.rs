@@ -1,7 +1,8 @@
-//! Publishes what a site can do, for the other sites.
+//! Builds and evaluates the reports in which each site publishes what it can serve and fence.
 //!
-//! Each site has its own resources and fence devices, so the sites' files may differ there. Each
-//! site publishes lists of names, and status compares them. They do not affect a takeover.
+//! Resources and fence devices are configured per site, so no site knows those of the others. Each
+//! site therefore publishes the tickets that it serves and the sites that it can fence. The status
+//! output and the checks before a move use these lists. A takeover does not.
 
 use tierce_api::finding::Finding;
 use tierce_config::Config;
@@ -37,8 +38,8 @@ pub(crate) fn build_site_report(
     }
 }
 
-/// Returns true if `site` would leave a resource of the ticket running, or if its published list is
-/// too long to tell.
+/// Returns true if `site` would leave a resource of the ticket running. Also returns true if that
+/// is unknown because the site's published list overflowed.
 pub(crate) fn has_unmanaged_resources(
     registry: &Registry,
     ticket: &Ticket,

@@ -16,7 +16,8 @@ use crate::stores::find_unknown_format;
 use crate::{agent, early, runner};
 
 const EXIT_ERROR: u8 = 1;
-/// Another start cannot succeed, so tierce-agent.service does not restart after this code.
+/// The exit code for errors that a restart cannot fix. tierce-agent.service does not restart the
+/// agent after this code.
 const EXIT_CONFIG: u8 = 78;
 
 /// The daemon of a site. It votes, holds tickets, and runs their resources.
@@ -135,7 +136,7 @@ fn report_early_result(result: Result<(), impl Display>) -> ExitCode {
 }
 
 fn run_agent(path: &Path, foreground: bool) -> ExitCode {
-    crate::heap::configure();
+    crate::heap::tune_allocator();
     if unit_has_private_mounts() {
         return report_error_with_remedy(
             "the agent's unit has its own mount namespace, which would hide the resources' mounts",
@@ -150,15 +151,16 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let config = match Config::load(&path) {
         Ok(config) => config,
-        // A read error may be transient, and systemd does not restart the agent after
-        // `EXIT_CONFIG`.
+        // A read error may be transient, so avoid `EXIT_CONFIG`, after which systemd would not
+        // restart the agent.
         Err(e @ ConfigError::Read { .. }) => {
             let inspect = Tierce::ConfigCheckConfig(&path.display());
             return report_start_error(&e, inspect);
         }
         Err(e) => return report_config_error(&path, &e),
     };
-    // An agent that cannot run must neither replace the early agent nor start a node.
+    // Check the storage formats first, so that an agent that cannot run neither replaces the early
+    // agent nor starts a node.
     if let Some(finding) = find_unknown_format(&config) {
         let effect = "the agent was not started; nothing was changed";
         report_error_with_remedy(&finding.text, effect, Tierce::Doctor, finding.remedy);
@@ -214,7 +216,8 @@ fn run_agent(path: &Path, foreground: bool) -> ExitCode {
         };
     // Blocking tasks that wait for a disk must not keep the process alive.
     runtime.shutdown_timeout(Duration::from_secs(1));
-    // After a failure the node keeps its resources, and the next agent adopts it.
+    // Stop the node only after a successful exit. After a failure or for a restart, the node keeps
+    // its resources running, and the next agent adopts it.
     if let Some(node) = node.filter(|_| exit_action == agent::ExitAction::Exit(ExitCode::SUCCESS)) {
         node.stop();
     }
@@ -246,14 +249,17 @@ fn report_start_error(error: &impl Display, inspect: impl Into<Remedy>) -> ExitC
 fn unit_has_private_mounts() -> bool {
     let namespace = |pid| std::fs::read_link(format!("/proc/{pid}/ns/mnt"));
     std::env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid.parse() == Ok(std::process::id()))
-        // An agent that may not inspect PID 1 has no right to mount either.
+        // An unreadable namespace is ignored: an agent that may not inspect PID 1 may not mount
+        // anything either.
         && matches!((namespace("self"), namespace("1")), (Ok(own), Ok(init)) if own != init)
 }
 
-/// Discards all in-memory state. Returns only if the `exec` fails.
+/// Replaces this process with a new run of the same command line, which discards all in-memory
+/// state. Returns only if the `exec` fails.
 fn reexec_self() -> ExitCode {
     let program = std::env::current_exe().unwrap_or_default();
-    // After an upgrade the kernel marks the old binary as deleted, and the new one has its path.
+    // After an upgrade, the kernel appends " (deleted)" to the path of the running binary. The path
+    // without that suffix is the new binary.
     let program = program.to_string_lossy().trim_end_matches(" (deleted)").to_owned();
     tierce_trace::flush_log();
     let error = Command::new(&program).args(std::env::args_os().skip(1)).exec();
@@ -266,8 +272,8 @@ fn reexec_self() -> ExitCode {
     )
 }
 
-/// Falls back to logging only if the flight recorder cannot be opened, so that the service still
-/// runs.
+/// If the flight recorder cannot be opened, continues with plain logging, so that the agent can
+/// still run the services.
 fn init_tracing(
     options: tierce_trace::TraceOptions,
 ) -> tierce_trace::Result<tierce_trace::TraceGuard> {
@@ -294,7 +300,8 @@ fn run_stop_ticket(ticket: &str, stop: impl Future<Output = Result<(), impl Disp
     };
     match runtime.block_on(stop) {
         Ok(()) => {
-            // The guard waits for the exit, which a write to a log on a frozen disk would block.
+            // Print only to a terminal. A write to a log on a frozen disk would block, and the
+            // guard is waiting for this process to exit.
             if std::io::stderr().is_terminal() {
                 eprintln!("{ticket} is stopped, it took {} ms", started_at.elapsed().as_millis());
             }
@@ -311,7 +318,7 @@ fn run_stop_node(path: &Path) -> ExitCode {
         Ok(config) => config,
         Err(e) => return report_config_error(path, &e),
     };
-    // A running agent would start the node again.
+    // The lock proves that no agent is running. A running agent would restart the node.
     let _lock = match agent::lock_data_dir(&config.data) {
         Ok(lock) => lock,
         Err(e) => {

@@ -1,4 +1,5 @@
-//! The holder's clock. It is read through libc, so that a test can fake it.
+//! The clock on which this site measures its leases. It is read through libc, so that a test can
+//! fake it.
 
 use tierce_sys::clock::{boottime, unix_time};
 use tierce_ticket::time::HolderTime;
@@ -8,7 +9,8 @@ pub(crate) fn now() -> HolderTime {
     HolderTime::from_nanos(boottime().as_nanos() as u64)
 }
 
-/// Only for display and for booth's environment variables, never for lease decisions.
+/// Use the result only for display and for the booth-compatible environment variables. The wall
+/// clock can jump, so it must never decide about a lease.
 pub(crate) fn to_unix_seconds(at: HolderTime) -> u64 {
     (unix_time() + at.since(now())).as_secs()
 }

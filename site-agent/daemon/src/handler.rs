@@ -1,8 +1,8 @@
-//! Runs a handler or a data driver. It is a third-party program, which may hang or flood its
-//! output.
+//! Runs readiness handlers and data drivers. These are third-party programs, which may hang or
+//! flood their output.
 //!
-//! It gets its own process group, no input, a clean environment and a timeout. When the timeout
-//! expires or the caller stops waiting, it is killed with everything that it started.
+//! Each program gets its own process group, no input and a clean environment. When its timeout
+//! expires or the caller stops waiting, the whole process group is killed.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use tierce_sys::process::{CaptureLimit, Runner, Termination};
+use tierce_sys::process::{CaptureLimit, ProgramRunner, Termination};
 use tokio::time::{Instant, timeout_at};
 
 use crate::limits::{MAX_HANDLER_OUTPUT_BYTES, MAX_HANDLER_PROGRAMS};
@@ -45,8 +45,9 @@ pub(crate) enum HandlerError {
     Failed(PathBuf, ProgramError),
 }
 
-/// As in booth, a directory stands for all executables in it, in name order. They share `timeout`,
-/// and the output of the last one is returned.
+/// Runs the program `argv[0]` and returns its output. As in booth, a directory stands for all
+/// executables in it, in name order. They share `timeout`, and the output of the last one is
+/// returned.
 pub(crate) async fn run_handler(
     argv: Vec<String>,
     env: BTreeMap<String, String>,
@@ -103,7 +104,7 @@ pub(crate) async fn run_program(
 ) -> Result<String, ProgramError> {
     command.args(arguments).env_clear().envs(env);
     let head = CaptureLimit::Head(MAX_HANDLER_OUTPUT_BYTES);
-    let runner = Runner { stdout: head, stderr: head, ..Runner::new(Duration::MAX) };
+    let runner = ProgramRunner { stdout: head, stderr: head, ..ProgramRunner::new(Duration::MAX) };
     let completion = runner.run(&mut command).await.map_err(ProgramError::Spawn)?;
     let Termination::Exited(status) = completion.termination else {
         return Err(ProgramError::Interrupted);

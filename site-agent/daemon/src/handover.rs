@@ -28,9 +28,10 @@ pub(crate) enum HandoverCause {
 
 /// A site's suitability for a ticket, according to its reports. The best sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Fitness {
+pub(crate) enum SiteFitness {
     Fit,
-    /// The service failed there the last time. Only another start can show a repair.
+    /// The site's last start of the service failed. Only another start can show whether it has been
+    /// repaired.
     FailedBefore,
     /// The site currently reports a fault.
     Unfit,
@@ -39,19 +40,21 @@ pub(crate) enum Fitness {
 #[derive(Clone, Debug)]
 pub(crate) struct HandoverInputs {
     pub(crate) cause: HandoverCause,
-    /// The sites that the mode, holds, outages and `max-loss` allow, the most preferred first.
-    /// During a hand-over, this is at most its successor.
-    pub(crate) candidates: Vec<(MemberName, Fitness)>,
+    /// The sites that are eligible for the ticket, the most preferred first. If a handover is
+    /// already under way, the list has at most the target of that handover.
+    pub(crate) candidates: Vec<(MemberName, SiteFitness)>,
     /// The mode is `auto`, and no operator holds the ticket in place.
     pub(crate) is_automatic: bool,
     /// A resource runs that the site's cluster would not stop.
     pub(crate) in_maintenance: bool,
-    /// See [`HandoverRecord::is_backing_off`].
+    /// The ticket must not yet move to a site where its service has failed before. See
+    /// [`HandoverRecord::is_backing_off`].
     pub(crate) is_backing_off: bool,
     /// This site has asked for the hand-over that is under way.
     pub(crate) is_own_handover: bool,
     pub(crate) regrant: RegrantCondition,
-    /// Each resource is contained, or the guard resets the machine.
+    /// The end of the lease is certain to stop the service, because each resource is contained or
+    /// the guard resets the machine.
     pub(crate) stops_on_lease_expiry: bool,
 }
 
@@ -59,7 +62,8 @@ pub(crate) struct HandoverInputs {
 pub(crate) enum HandoverDecision {
     Stay,
     Move(MemberName),
-    /// Ends the hand-over to this site without a confirmed stop.
+    /// Completes the handover to the named site without a confirmed stop, by letting the lease
+    /// expire.
     ForcedRevoke(MemberName),
 }
 
@@ -73,14 +77,15 @@ pub(crate) fn decide_handover(inputs: &HandoverInputs) -> HandoverDecision {
         && inputs.regrant == RegrantCondition::Lapse
         && inputs.stops_on_lease_expiry;
     match (inputs.cause, fitness) {
-        (HandoverCause::StopFailed, Fitness::Fit) if may_force => {
+        (HandoverCause::StopFailed, SiteFitness::Fit) if may_force => {
             HandoverDecision::ForcedRevoke(site.clone())
         }
-        // A service without clients still runs, and answers right after the repair.
-        (HandoverCause::Unreachable, Fitness::FailedBefore)
+        // An unreachable service is not traded for a site where it has failed. It still runs here,
+        // and will answer as soon as the network is repaired.
+        (HandoverCause::Unreachable, SiteFitness::FailedBefore)
         | (HandoverCause::StopFailed, _)
-        | (_, Fitness::Unfit) => HandoverDecision::Stay,
-        (_, Fitness::FailedBefore) if inputs.is_backing_off => HandoverDecision::Stay,
+        | (_, SiteFitness::Unfit) => HandoverDecision::Stay,
+        (_, SiteFitness::FailedBefore) if inputs.is_backing_off => HandoverDecision::Stay,
         _ => HandoverDecision::Move(site.clone()),
     }
 }
@@ -107,8 +112,8 @@ impl HandoverRecord {
         }
     }
 
-    /// Restarts the wait when the ticket comes back. Otherwise the waits of two sites would run
-    /// side by side, and every second move would follow at once.
+    /// Restarts the backoff when the ticket returns to this site. Otherwise the backoff would
+    /// elapse while the other site held the ticket, and this site would pass it on again at once.
     pub(crate) fn restart_backoff(&mut self, now: Instant) {
         if now < self.backoff_started_at + HANDOVER_BACKOFF_RESET_AFTER {
             self.backoff_started_at = now;
@@ -123,16 +128,16 @@ impl HandoverRecord {
 
 #[cfg(test)]
 mod tests {
-    use super::Fitness::{FailedBefore, Fit, Unfit};
     use super::HandoverCause::{CrashLoop, StartFailed, StopFailed, Unreachable};
     use super::HandoverDecision::{ForcedRevoke, Move, Stay};
+    use super::SiteFitness::{FailedBefore, Fit, Unfit};
     use super::*;
 
     fn site_name(index: usize) -> MemberName {
         ["rome", "oslo"][index].parse().unwrap()
     }
 
-    fn inputs_for(cause: HandoverCause, sites: &[Fitness]) -> HandoverInputs {
+    fn inputs_for(cause: HandoverCause, sites: &[SiteFitness]) -> HandoverInputs {
         HandoverInputs {
             cause,
             candidates: sites

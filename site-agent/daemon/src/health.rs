@@ -1,4 +1,5 @@
-//! This site's faults, in the form that the other sites read.
+//! Derives this site's faults from its local state, and rates other sites by the faults that they
+//! have published.
 //!
 //! Only a site itself knows if its service runs and is reachable. It writes its faults into the
 //! ledger (`agent::health_publisher`), so that status is the same at every site. A healthy site
@@ -21,7 +22,7 @@ use tierce_ticket::report::Fault;
 
 use crate::capabilities::missing_resource_reason;
 use crate::format::format_duration;
-use crate::handover::Fitness;
+use crate::handover::SiteFitness;
 use crate::runner::{LocalTicketStatus, RunPhase, executor_settings};
 
 pub(crate) fn local_ticket_fault(
@@ -32,7 +33,8 @@ pub(crate) fn local_ticket_fault(
     let unreachable = link.or_else(|| run.routes.iter().find_map(route_failure_reason));
     let down = || run.resources.iter().filter(|r| r.state != ResourceState::Running);
     let reason = || run.failure_reason.clone().unwrap_or_default();
-    // A stray resource does not belong to the site's last term.
+    // A resource that runs without a grant (a stray) does not belong to the site's last term, so
+    // its fault gets no term.
     let term = if run.may_have_strays { Term::default() } else { run.term };
     let (cause, reason) = match run.phase {
         RunPhase::Stopped if run.may_have_strays => (Cause::Starting, down().next()?.id.clone()),
@@ -99,8 +101,8 @@ fn describe_stop_progress(run: &LocalTicketStatus) -> String {
     format!("{name} is stopping, and a planned stop may take {timeout}")
 }
 
-/// Returns true if the site has no fault, its last start has not failed, and it has something to
-/// run. `fault` is the newest that the caller knows.
+/// Returns true if the site has no fault, its last start has not failed, and it does not lack the
+/// ticket's resources. `fault` is the site's newest fault that the caller knows.
 pub(crate) fn is_site_fit(
     registry: &Registry,
     ticket: &Ticket,
@@ -116,14 +118,15 @@ fn has_failed_start(ticket: &Ticket, site: &MemberName) -> bool {
     ticket.start_report(site).is_some_and(|report| report.result.is_err())
 }
 
-/// Uses the site's published reports. A fault from one of its earlier terms is ignored as stale.
-pub(crate) fn site_fitness(ticket: &Ticket, site: &MemberName) -> Fitness {
+/// Rates `site` by its published reports. Only a fault without a term counts, because one with a
+/// term is left over from a time when the site held the ticket.
+pub(crate) fn site_fitness(ticket: &Ticket, site: &MemberName) -> SiteFitness {
     if ticket.reported_fault(site).is_some_and(|fault| fault.term().is_none()) {
-        Fitness::Unfit
+        SiteFitness::Unfit
     } else if has_failed_start(ticket, site) {
-        Fitness::FailedBefore
+        SiteFitness::FailedBefore
     } else {
-        Fitness::Fit
+        SiteFitness::Fit
     }
 }
 
@@ -131,11 +134,11 @@ pub(crate) fn may_move_automatically(ticket: &Ticket) -> bool {
     ticket.policy.mode == FailoverMode::Auto && !matches!(ticket.hold, Some(Hold::Operator(_)))
 }
 
-/// The sites to offer a ticket to after a failure, by preference. A ticket that does not
-/// move by itself only goes back to `from`, which undoes an operator's move.
+/// Returns the sites that may receive a failed ticket, the most preferred first. A ticket without
+/// automatic failover may only return to `from`, the site from which an operator moved it.
 ///
-/// A site with nothing to run is left out: its start would count as a success, and no site would
-/// try again.
+/// A site without resources for the ticket is left out. Its empty start would count as a success,
+/// and then no site would retry the service.
 pub(crate) fn handover_candidates(
     registry: &Registry,
     ticket: &Ticket,
@@ -172,7 +175,8 @@ pub(crate) struct MissingPrerequisites {
     pub(crate) policy_conflict: Option<String>,
     resource_agent: Option<String>,
     interface: Option<String>,
-    /// Not shown in status, where the route reports on its own neighbours.
+    /// Not shown in the status output, because the OSPF route already reports its lost neighbours
+    /// there.
     ospf_interface: Option<String>,
 }
 
@@ -187,8 +191,9 @@ pub fn describe_missing_prerequisites(config: &Config) -> Vec<String> {
     messages
 }
 
-/// The addresses that the kernel's gate blocks here, although no ticket of this file has them.
-/// A gate outlives its agent on purpose, so it may be left from another configuration.
+/// Returns the addresses that the kernel gate blocks on this machine, although no ticket in
+/// `config` has them. Gates deliberately outlive the agent, so these may be left over from another
+/// configuration.
 pub fn stale_gate_addresses(config: &Config) -> Vec<std::net::IpAddr> {
     let configured: Vec<_> =
         config.tickets.iter().filter_map(|ticket| Some(ticket.address.as_ref()?.ip)).collect();

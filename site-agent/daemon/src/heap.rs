@@ -2,28 +2,31 @@
 
 use crate::limits::{HEAP_TRIM_INTERVAL, MAX_MALLOC_ARENAS, MMAP_THRESHOLD_BYTES};
 
-/// Tunes the allocator for this process. With 1,000 tickets, that saves 7 of 33 MB.
+/// Tunes glibc's allocator for this process. With 1,000 tickets, that saves 7 of 33 MB.
 ///
-/// Large blocks always come from the system and return to it. By default, glibc serves ever larger
-/// blocks from its heap once one was freed. The text of a file with a thousand tickets is such a
-/// block. The history's nearly empty tables would then reuse that space and be zeroed there. Also,
-/// one thread does nearly all the work, so the dozen others do not need a heap each.
+/// A fixed mmap threshold makes large blocks always come from the kernel and return to it. By
+/// default, glibc raises the threshold when a large block, such as the text of a big configuration,
+/// is freed. The history's large but nearly empty tables would then be placed on the heap, where
+/// zeroing them makes all their pages resident.
+///
+/// The number of arenas is limited too, because one thread does nearly all the work.
 #[cfg(target_env = "gnu")]
-pub(crate) fn configure() {
+pub(crate) fn tune_allocator() {
     for (parameter, value) in
         [(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES), (libc::M_ARENA_MAX, MAX_MALLOC_ARENAS)]
     {
-        // SAFETY: mallopt only sets a number of the allocator; no thread has been started yet.
+        // SAFETY: mallopt only changes an allocator parameter, and no other thread exists yet.
         let status = unsafe { libc::mallopt(parameter, value) };
         debug_assert_eq!(status, 1, "mallopt rejected a parameter");
     }
 }
 
 #[cfg(not(target_env = "gnu"))]
-pub(crate) fn configure() {}
+pub(crate) fn tune_allocator() {}
 
-/// Returns free pages to the system, for as long as the agent runs. Reading a large file or
-/// granting many tickets leaves holes in the heap, and glibc itself frees only its end.
+/// Returns free pages to the system, for as long as the agent runs. Reading a large configuration
+/// or granting many tickets leaves holes in the heap, and glibc on its own releases only the top of
+/// the heap.
 pub(crate) async fn trim_periodically() {
     loop {
         tokio::time::sleep(HEAP_TRIM_INTERVAL).await;

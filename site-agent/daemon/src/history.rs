@@ -4,8 +4,8 @@
 //! queries. A separate thread writes it, because the agent's own thread must renew leases and
 //! cannot wait for the disk. A slow or damaged index loses rows, but never delays the agent.
 //!
-//! After a restart, the member applies the entries in its journal again. The index's mark (how far
-//! it got) tells old entries from new ones: [`History::is_new`].
+//! After a restart, the member applies the entries in its journal again. The index remembers the
+//! last entry that it has recorded, so [`History::is_new`] can tell replayed entries from new ones.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -54,7 +54,8 @@ enum RowSource {
     Entry(RegistryEvent),
     /// This member missed the entry, and found the change in a snapshot.
     Snapshot(TicketChange),
-    /// The reconciler has repaired something here. No entry and no other member has this row.
+    /// A repair by this site's reconciler. It is not in the ledger, so other members have no such
+    /// row.
     Repair(String),
 }
 
@@ -255,7 +256,7 @@ fn run_writer(index: &Index, queue: &mpsc::Receiver<WriterCommand>) {
 
 fn append_unless_duplicate(index: &Index, row: &Row) -> Result<(), HistoryError> {
     let row = serde_json::to_vec(row)?;
-    // The nodes report their newest repairs to each agent that starts.
+    // Duplicates occur because the nodes report their recent repairs again to each new agent.
     if index.newest_rows(None, ROWS_PER_PAGE)?.iter().all(|(_, known)| *known != row) {
         index.append_row(&row)?;
     }
@@ -267,7 +268,7 @@ fn write_entry(index: &Index, log_index: u64, rows: &[Row]) -> Result<(), Histor
     Ok(index.insert_entry(log_index, &rows)?)
 }
 
-/// Skips bookkeeping events. `name` resolves a ticket id.
+/// Returns one row per event, except for bookkeeping events. `name` maps a ticket id to its name.
 pub(crate) fn rows_for_events(
     wall_ms: u64,
     events: &[RegistryEvent],

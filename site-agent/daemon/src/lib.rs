@@ -1,9 +1,9 @@
 //! The agent of a site. It votes, holds the site's session and runs its resources.
 //!
-//! The protocol (`tierce-ticket`) decides. The member driver (`tierce-member`) carries its messages
-//! and keeps its journal. This crate does the rest of a site's work. It reads the site's file, has
-//! the runner start and stop the tickets' dependents, answers operators on the control socket, and
-//! leaves cleanly when asked.
+//! The protocol (`tierce-ticket`) makes the decisions. The member driver (`tierce-member`) carries
+//! the protocol's messages and keeps its journal. This crate does the rest of a site's work: it
+//! reads agent.toml, starts and stops the resources that depend on tickets, answers operators on
+//! the control socket, and releases the tickets at shutdown.
 //!
 //! | module | what it does |
 //! |---|---|

@@ -11,17 +11,19 @@ pub const MAX_REQUEST_BYTES: usize = 256 * 1024;
 pub const REQUEST_READ_TIMEOUT: Duration = Duration::from_secs(10);
 pub const REPLY_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const MAX_CLIENT_WAIT: Duration = Duration::from_hours(24);
-/// Also the delay before the first progress message, so quick commands send none.
+/// The time between progress messages to a waiting client. The first one is delayed as well, so
+/// quick commands send none.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// A grant waits this long for a ticket that the file has and the ledger lacks.
+/// A grant waits this long for a ticket that is in agent.toml but not yet in the ledger.
 pub const TICKET_CREATION_TIMEOUT: Duration = Duration::from_secs(4);
-/// The loss of a site is one entry for all of its tickets, and their resources wait while log lines
-/// are written. The history records all events.
+/// The loss of a site is one ledger entry with events for all of its tickets. Logging them all
+/// would delay the starts of their resources. The history still records every event.
 pub const MAX_LOGGED_EVENTS_PER_ENTRY: usize = 64;
 pub const POWER_RESTORE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Equals the number of dumps that the flight recorder allows in a burst.
 pub const MAX_PENDING_DUMPS: usize = 4;
-/// The free space that an automatic dump needs: four times its size.
+/// An automatic dump of the flight recorder is skipped below this free space, which is four times
+/// the size of a dump.
 pub const MIN_FREE_BYTES_FOR_DUMP: u64 = 16 * 1024 * 1024;
 /// Freed blocks of at least this size return to the system. It is glibc's initial value.
 pub const MMAP_THRESHOLD_BYTES: i32 = 128 * 1024;
@@ -31,11 +33,12 @@ pub const HEAP_TRIM_INTERVAL: Duration = Duration::from_secs(10);
 pub const MAX_HISTORY_RESULTS: u32 = 10_000;
 
 pub const DISK_SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Requested from the service manager at each disk space check, so that the agent does not appear
-/// hung.
+/// While the agent waits for disk space, it extends systemd's start timeout by this much at each
+/// check, so that systemd does not kill it.
 pub const START_TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
 
-/// Long enough for the active role to move to another node.
+/// A standby agent tries this long to reach the active agent. That is enough for the active role to
+/// move to another node.
 pub const RELAY_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The relay tries the last active node for this long before it tries all nodes.
 pub const RELAY_LAST_ACTIVE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -44,11 +47,12 @@ pub const FINAL_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Applies to connections within a site, to the node process or to an agent.
 pub const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 pub const UPLINK_PROBE_INTERVAL: Duration = Duration::from_millis(100);
-/// A probe result counts only after this many consecutive probes agree.
+/// A node counts as cut off only after this many consecutive failed probes. A cut-off node also
+/// needs this many polls without an active agent before it becomes a candidate again.
 pub const UPLINK_PROBE_THRESHOLD: u32 = 3;
 pub const UPLINK_RESOLVE_INTERVAL: Duration = Duration::from_secs(10);
-/// An agent is active at least this long before it yields. By then the CIB shows the other standby
-/// agents.
+/// A cut-off agent stays active at least this long before it yields, so that the CIB has time to
+/// show which other agents can take over.
 pub const MIN_ACTIVE_DURATION: Duration = Duration::from_secs(7);
 /// Equals the number of writes that a member may have in flight.
 pub const MAX_PENDING_JOURNAL_WRITES: usize = 2_048;
@@ -59,17 +63,18 @@ pub const MAX_LABELLED_TICKETS: usize = 1_000;
 /// Metrics are cached, so that many scrapers cost no more than one.
 pub const SCRAPE_CACHE_TTL: Duration = Duration::from_secs(1);
 
-/// Alarms kept for status.
+/// The number of recent alarms that the status output can show.
 pub const MAX_ALARMS: usize = 64;
 /// Bounds the reload and stop requests that wait for the main loop.
 pub const MAX_PENDING_LOOP_REQUESTS: usize = 16;
-/// Holds twice the writes caused by the loss of a site that has every ticket.
+/// Twice the number of history writes that the loss of a site with every ticket causes.
 pub const HISTORY_QUEUE_CAPACITY: usize = 1_024;
-/// How often the history's file is synced. This bounds what must be rebuilt after a power cut.
+/// How often the history database is synced. This bounds the rows that a power cut can lose.
 pub const HISTORY_SYNC_INTERVAL: Duration = Duration::from_mins(1);
 
-/// The most tickets for which status shows each site's eligibility. For the rest, use
-/// `tickets show`. Each costs a few microseconds on the member's task, which must renew leases.
+/// The status output shows each site's eligibility for at most this many tickets; `tickets show`
+/// covers the rest. The limit exists because each ticket costs a few microseconds on the member's
+/// task, which must also renew leases.
 pub const MAX_ELIGIBILITY_TICKETS: usize = 256;
 /// Bounds the ledger commands that the agent itself issues, to create tickets and report results.
 pub const MAX_COMMANDS_IN_FLIGHT: usize = 32;
@@ -78,46 +83,53 @@ pub const MAX_START_REPORT_ATTEMPTS: u32 = 5;
 pub const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// The period of the main loop's housekeeping and of most background checks.
 pub const TICK_INTERVAL: Duration = Duration::from_secs(1);
-/// Applies while the configured lease timing differs from the ledger's.
+/// While the configured lease timing differs from the ledger's, the agent tries this often to write
+/// it to the ledger.
 pub(crate) const TIMING_RECHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Also the minimum time that a failed stop gets to recover.
+/// How often a site reconsiders handing over a failed ticket. A failed stop also gets at least this
+/// long to recover before a forced revoke.
 pub const HANDOVER_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// A site keeps a ticket that has come back this long before it tries a site that has failed too.
+/// When a ticket returns after a failed handover, this site initially keeps it this long before
+/// passing it to a site where the service has also failed.
 pub const HANDOVER_BACKOFF: Duration = Duration::from_secs(20);
 /// The backoff doubles with each handover, up to this limit.
 pub const MAX_HANDOVER_BACKOFF: Duration = Duration::from_mins(10);
-/// A handover counts as successful if this site needs no other one for this long.
+/// The backoff returns to its initial value if this site has needed no handover for this long.
 pub const HANDOVER_BACKOFF_RESET_AFTER: Duration = Duration::from_hours(1);
 /// The delay doubles with each failed start.
 pub const MIN_START_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// A repaired service restarts within this time, without an operator.
+/// Caps the retry delay, so that a repaired service restarts within this time without an operator.
 pub const MAX_START_RETRY_DELAY: Duration = Duration::from_mins(1);
-/// How long a move or a revoke waits for a site to withdraw a fault. A repaired standby needs one
-/// probe at the default interval, and a round of publishing.
+/// How long a move or a revoke waits for a site to withdraw a reported fault. A repaired standby
+/// needs this time to run one probe at the default interval and to publish the result.
 pub const REPORT_REFRESH_TIMEOUT: Duration = Duration::from_secs(12);
 pub const MIN_PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
 /// Limits one status response, because the loss of a site can cause a finding for each ticket.
 pub const MAX_FINDINGS: usize = 100;
-/// A starting agent sends no alerts for older events.
+/// A newly started agent sends no alerts for events that are older than this.
 pub const MAX_ALERT_BACKLOG_AGE: Duration = Duration::from_mins(1);
 pub const MAX_ALERT_POLL_INTERVAL: Duration = Duration::from_secs(5);
 pub const FENCE_MONITOR_INTERVAL: Duration = Duration::from_mins(1);
-/// After its stops have ended or failed, a leaving agent waits for one stop budget and this long.
+/// During a graceful shutdown, the agent waits for the release of its tickets for one stop budget
+/// plus this time, counted from the end of the last stop.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 /// The service manager's watchdog is fed only if the member responds within this time.
 pub const MEMBER_LIVENESS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Used until a disk write has been measured.
+/// Time estimates use this value until a journal write has been measured.
 pub const ASSUMED_FSYNC_LATENCY: Duration = Duration::from_millis(2);
 
-/// A source that takes longer is left out of a diagnostic report.
+/// The time limit for each command and query that contributes to a diagnostic report.
 pub const REPORT_QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 pub const MAX_REPORT_OUTPUT_BYTES: usize = 8 << 20;
-/// Clients must reach a service within this time after its start, or the ticket moves away.
+/// If clients cannot reach a service this long after its start, the ticket moves to a fit site, if
+/// there is one.
 pub const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Each poll that finds a change costs one ledger entry.
+/// The normal time between observations of a data store. Each poll that finds a change costs one
+/// ledger entry.
 pub const COPY_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Used right after the ticket or a site has changed.
+/// The shortest time between observations of a data store, used right after a change of the
+/// ticket's state and for a busy primary.
 pub const COPY_FAST_POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// The first grant waits this long for a copy whose server is starting.
 pub const COPY_STARTUP_TIMEOUT: Duration = Duration::from_mins(1);
@@ -125,20 +137,21 @@ pub const COPY_STARTUP_TIMEOUT: Duration = Duration::from_mins(1);
 pub const DRIVER_ACTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this time, a copy task stops waiting for the ledger and observes the store again.
 pub const COPY_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Enough for each kind of action, with a report after it.
+/// Enough to run each kind of driver action once, each followed by a report to the ledger.
 pub const MAX_COPY_STEPS_PER_POLL: usize = 12;
-/// Applies to a refused promotion or report. The delays add up to 2.5 s.
+/// Limits the retries when a copy's promotion or report fails. The doubling delays add up to 2.5 s.
 pub const MAX_COMMIT_RETRIES: u32 = 6;
 /// The number of polls from which the write rate for an estimated ceiling is computed.
 pub const WRITE_RATE_SAMPLES: usize = 10;
-/// The distance to the ceiling of an idle primary, if `max-loss` is zero or a time.
+/// The minimum distance from the end of a primary's log to its ceiling, if `max-loss` is zero or a
+/// duration.
 pub const MIN_HEADROOM_BYTES: u64 = 64 * 1024;
 /// Replaces `MIN_HEADROOM_BYTES` for a store that counts transactions.
 pub const MIN_HEADROOM_TRANSACTIONS: u64 = 100;
 /// A planned move is cancelled if the successor's copy has not caught up by then (D4).
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-/// A release other than a planned move waits this long for a standby. Must be less than
-/// `SHUTDOWN_GRACE`.
+/// Outside a planned move, the release of a ticket waits this long for a standby to receive the
+/// last writes. Must be less than `SHUTDOWN_GRACE`.
 pub const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node's copies count as unknown when its agent has sent no request for this long.
 pub const NODE_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -146,15 +159,17 @@ pub const NODE_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 pub const RANK_SYNC_INTERVAL: Duration = Duration::from_millis(250);
 /// `ocf:tierce:primary` waits this long for an agent that is restarting.
 pub const AGENT_RESTART_TIMEOUT: Duration = Duration::from_secs(2);
-/// Short, because a stop of `ocf:tierce:primary` may be waiting for the monitor.
+/// The monitor of `ocf:tierce:primary` waits only this long for the agent, because a stop may be
+/// queued behind the monitor.
 pub const AGENT_PING_TIMEOUT: Duration = Duration::from_millis(200);
 /// The monitor of `ocf:tierce:primary` fails when the agent has not responded for this long.
 pub const AGENT_UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The monitor of `ocf:tierce:primary` tolerates an election in the store's own cluster for this
 /// long.
 pub const STORE_ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
-/// An elected copy keeps its rank this long while its state is unknown. Patroni's minimum `ttl` is
-/// longer, so a dead member delays no election.
+/// A copy that the store's own cluster has elected keeps its rank this long while its state is
+/// unknown. This is shorter than Patroni's minimum `ttl`, so a dead leader loses its rank before
+/// Patroni elects another.
 pub const ELECTION_GRACE: Duration = Duration::from_secs(15);
 /// A demotion on a node waits this long for a start of the store that is in progress.
 pub const DEMOTE_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -163,7 +178,7 @@ pub const REJOIN_TIMEOUT: Duration = Duration::from_hours(72);
 
 /// Output beyond this size is discarded.
 pub const MAX_HANDLER_OUTPUT_BYTES: usize = 4_096;
-/// Applies to a handler that is a directory.
+/// The maximum number of executables in a handler directory.
 pub const MAX_HANDLER_PROGRAMS: usize = 64;
 pub const MAX_PENDING_COPY_REQUESTS: usize = 4;
 pub const COPY_TASK_START_POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use tierce_api::control::{CopyState, Health, ResourceState, TicketState, TicketView};
 use tierce_metrics::http::{self, HttpResponse, Request};
-use tierce_metrics::{CONTENT_TYPE, MetricsPage, agent as list};
+use tierce_metrics::{CONTENT_TYPE, MetricsPage, agent as agent_metrics};
 use tierce_sys::clock::unix_time;
 use tierce_ticket::data::Unit;
 use tierce_ticket::member::Member;
@@ -61,8 +61,8 @@ pub(crate) async fn serve(listener: TcpListener, shared: Arc<AgentContext>) {
 /// ready, and has no ticket metrics.
 pub(crate) async fn serve_standby(listener: TcpListener, tenant: String, site: String) {
     let mut page = MetricsPage::with_common_labels(&[&tenant, &site]);
-    page.add_sample(&list::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1.0);
-    page.add_flag(&list::AGENT_ACTIVE, &[], false);
+    page.add_sample(&agent_metrics::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1.0);
+    page.add_flag(&agent_metrics::AGENT_ACTIVE, &[], false);
     let page = page.render();
     let handler = move |request: Request| {
         let response = match &*request.path {
@@ -93,11 +93,12 @@ async fn handle_readyz(server: &MetricsServer) -> HttpResponse {
     else {
         return HttpResponse::plain_text(503, "the member task has stopped\n");
     };
-    if !snapshot.facts.is_quorate() {
-        let reason = format!("no majority is reached: {}\n", snapshot.facts.no_quorum_reason());
+    if !snapshot.member_state.is_quorate() {
+        let reason =
+            format!("no majority is reached: {}\n", snapshot.member_state.no_quorum_reason());
         return HttpResponse::plain_text(503, reason);
     }
-    if snapshot.facts.session.is_none() {
+    if snapshot.member_state.session.is_none() {
         return HttpResponse::plain_text(503, "no session is open\n");
     }
     HttpResponse::plain_text(200, "ready\n")
@@ -118,13 +119,13 @@ async fn handle_metrics(server: &MetricsServer) -> HttpResponse {
                 eligibility: eligible,
                 ..MemberSnapshot::capture_without_tickets(m, now)
             },
-            TicketSnapshot::from_member(m),
+            ScrapedTickets::from_member(m),
         )
     });
     let Some((facts, tickets)) = read.await else {
         return HttpResponse::plain_text(503, "the member task has stopped\n");
     };
-    let snapshot = AgentSnapshot::capture_with_facts(&shared, facts).await;
+    let snapshot = AgentSnapshot::capture_with_member_state(&shared, facts).await;
     let rendering = tokio::task::spawn_blocking(move || {
         let mut page =
             MetricsPage::with_common_labels(&[&snapshot.config.tenant, &snapshot.config.site]);
@@ -141,17 +142,18 @@ async fn handle_metrics(server: &MetricsServer) -> HttpResponse {
 }
 
 /// A bounded copy of the registry's tickets, so that rendering can run outside the member's task.
-struct TicketSnapshot {
+struct ScrapedTickets {
     /// The first `MAX_LABELLED_TICKETS` tickets, which each get their own time series.
     labelled: Vec<Ticket>,
-    /// Further tickets that may have findings. They get no series, but affect the verdict.
+    /// Further tickets that may have findings. They get no series of their own, but count towards
+    /// the overall health metric.
     with_findings: Vec<Ticket>,
     total_count: usize,
     unheld_count: usize,
     applied_index: u64,
 }
 
-impl TicketSnapshot {
+impl ScrapedTickets {
     /// Runs on the member's task, so the number of cloned tickets is bounded.
     fn from_member(member: &Member) -> Self {
         let all = || member.registry().into_iter().flat_map(Registry::tickets);
@@ -166,43 +168,52 @@ impl TicketSnapshot {
     }
 }
 
-fn add_cluster_metrics(page: &mut MetricsPage, snapshot: &AgentSnapshot, tickets: &TicketSnapshot) {
-    let facts = &snapshot.facts;
-    page.add_sample(&list::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1.0);
-    page.add_flag(&list::AGENT_ACTIVE, &[], true);
-    page.add_flag(&list::QUORUM, &[], facts.is_quorate());
-    page.add_flag(&list::LEADER, &[], facts.is_leader);
-    page.add_sample(&list::WORST_CASE_RTO, &[], snapshot.worst_takeover_time().as_secs_f64());
+fn add_cluster_metrics(page: &mut MetricsPage, snapshot: &AgentSnapshot, tickets: &ScrapedTickets) {
+    let facts = &snapshot.member_state;
+    page.add_sample(&agent_metrics::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1.0);
+    page.add_flag(&agent_metrics::AGENT_ACTIVE, &[], true);
+    page.add_flag(&agent_metrics::QUORUM, &[], facts.is_quorate());
+    page.add_flag(&agent_metrics::LEADER, &[], facts.is_leader);
+    page.add_sample(
+        &agent_metrics::WORST_CASE_RTO,
+        &[],
+        snapshot.worst_takeover_time().as_secs_f64(),
+    );
     let timing = facts.timing().unwrap_or_else(|| snapshot.config.timing());
-    page.add_sample(&list::LEASE_DURATION, &[], timing.usable_lease().as_secs_f64());
+    page.add_sample(&agent_metrics::LEASE_DURATION, &[], timing.usable_lease().as_secs_f64());
     if let Some(remaining) = snapshot.local.certificate_remaining {
         let now = unix_time();
-        page.add_sample(&list::CERT_EXPIRY, &[], (now + remaining).as_secs() as f64);
+        page.add_sample(&agent_metrics::CERT_EXPIRY, &[], (now + remaining).as_secs() as f64);
     }
     if snapshot.config.guard.is_enabled() {
-        page.add_flag(&list::GUARD_UP, &[], snapshot.local.runner.guard_error.is_none());
+        page.add_flag(&agent_metrics::GUARD_UP, &[], snapshot.local.runner.guard_error.is_none());
     }
     for (kind, count) in &snapshot.local.runner.repair_counts {
-        page.add_sample(&list::REPAIRS, &[kind], *count as f64);
+        page.add_sample(&agent_metrics::REPAIRS, &[kind], *count as f64);
     }
-    page.add_sample(&list::FENCE_VOTES, &[], facts.fence_votes_cast as f64);
-    page.add_sample(&list::APPLIED_INDEX, &[], tickets.applied_index as f64);
-    page.add_sample(&list::TICKETS, &[], tickets.total_count as f64);
+    page.add_sample(&agent_metrics::FENCE_VOTES, &[], facts.fence_votes_cast as f64);
+    page.add_sample(&agent_metrics::APPLIED_INDEX, &[], tickets.applied_index as f64);
+    page.add_sample(&agent_metrics::TICKETS, &[], tickets.total_count as f64);
     if facts.is_quorate() {
-        page.add_sample(&list::TICKETS_UNHELD, &[], tickets.unheld_count as f64);
+        page.add_sample(&agent_metrics::TICKETS_UNHELD, &[], tickets.unheld_count as f64);
     }
     let views: Vec<TicketView> =
         tickets.labelled.iter().map(|ticket| snapshot.ticket_view(ticket)).collect();
     let findings = snapshot
         .findings(&tickets.labelled.iter().chain(&tickets.with_findings).collect::<Vec<_>>());
-    page.add_state_set(&list::VERDICT, &[], Health::WORDS, overall_health(&findings).word());
+    page.add_state_set(
+        &agent_metrics::VERDICT,
+        &[],
+        Health::WORDS,
+        overall_health(&findings).word(),
+    );
     let mut counts = BTreeMap::new();
     for f in findings.iter().take(MAX_FINDINGS) {
         let labels = [f.severity.word(), f.cause.word(), f.ticket.as_deref().unwrap_or_default()];
         *counts.entry(labels).or_insert(0.0) += 1.0;
     }
     for (labels, count) in counts {
-        page.add_sample(&list::FINDINGS, &labels, count);
+        page.add_sample(&agent_metrics::FINDINGS, &labels, count);
     }
     for (ticket, view) in tickets.labelled.iter().zip(&views) {
         add_ticket_metrics(page, snapshot, ticket, view);
@@ -216,24 +227,30 @@ fn add_ticket_metrics(
     view: &TicketView,
 ) {
     let name = view.name.as_str();
-    let is_held_here = view.site.as_deref() == Some(snapshot.facts.local_name.as_str());
-    page.add_flag(&list::TICKET_HELD, &[name], is_held_here);
-    if snapshot.facts.is_quorate() {
-        page.add_flag(&list::TICKET_UNHELD, &[name], ticket.needs_holder());
+    let is_held_here = view.site.as_deref() == Some(snapshot.member_state.local_name.as_str());
+    page.add_flag(&agent_metrics::TICKET_HELD, &[name], is_held_here);
+    if snapshot.member_state.is_quorate() {
+        page.add_flag(&agent_metrics::TICKET_UNHELD, &[name], ticket.needs_holder());
     }
-    page.add_sample(&list::TICKET_TERM, &[name], view.term.unwrap_or(0) as f64);
-    page.add_state_set(&list::TICKET_STATE, &[name], TicketState::WORDS, view.state.word());
+    page.add_sample(&agent_metrics::TICKET_TERM, &[name], view.term.unwrap_or(0) as f64);
+    page.add_state_set(
+        &agent_metrics::TICKET_STATE,
+        &[name],
+        TicketState::WORDS,
+        view.state.word(),
+    );
     if is_held_here {
-        let remaining = snapshot.facts.lease_deadline.map(|d| d.since(snapshot.facts.now.holder));
+        let remaining =
+            snapshot.member_state.lease_deadline.map(|d| d.since(snapshot.member_state.now.holder));
         page.add_sample(
-            &list::LEASE_REMAINING,
+            &agent_metrics::LEASE_REMAINING,
             &[name],
             remaining.unwrap_or_default().as_secs_f64(),
         );
     }
 
     page.add_sample(
-        &list::LAST_DRILL_SUCCESS,
+        &agent_metrics::LAST_DRILL_SUCCESS,
         &[name],
         ticket.last_drill_time().unwrap_or(0) as f64,
     );
@@ -242,20 +259,20 @@ fn add_ticket_metrics(
         [("start", measured.last_start_duration), ("stop", measured.last_stop_duration)]
     {
         if let Some(duration) = duration {
-            page.add_sample(&list::PHASE_DURATION, &[name, phase], duration.as_secs_f64());
+            page.add_sample(&agent_metrics::PHASE_DURATION, &[name, phase], duration.as_secs_f64());
         }
     }
     for copy in &view.copies {
         page.add_state_set(
-            &list::COPY_STATE,
+            &agent_metrics::COPY_STATE,
             &[name, &copy.site],
             CopyState::WORDS,
             copy.state.word(),
         );
         if let Some(loss) = copy.loss {
             let metric = match copy.unit {
-                Unit::Bytes => &list::COPY_LOSS_BYTES,
-                Unit::Transactions => &list::COPY_LOSS_TRANSACTIONS,
+                Unit::Bytes => &agent_metrics::COPY_LOSS_BYTES,
+                Unit::Transactions => &agent_metrics::COPY_LOSS_TRANSACTIONS,
             };
             page.add_sample(metric, &[name, &copy.site], loss as f64);
         }
@@ -263,7 +280,7 @@ fn add_ticket_metrics(
     let Some(run) = snapshot.local.runner.tickets.get(name) else { return };
     for resource in &run.resources {
         page.add_flag(
-            &list::RESOURCE_RUNNING,
+            &agent_metrics::RESOURCE_RUNNING,
             &[name, &resource.id],
             resource.state == ResourceState::Running,
         );
@@ -272,52 +289,56 @@ fn add_ticket_metrics(
         for router in &route.peers {
             let is_announced = router.up && router.metric.is_some();
             page.add_flag(
-                &list::ROUTE_ANNOUNCED,
+                &agent_metrics::ROUTE_ANNOUNCED,
                 &[name, &route.prefix, &router.name],
                 is_announced,
             );
         }
     }
     for (server, matches) in &run.dns_in_sync {
-        page.add_flag(&list::DNS_MATCH, &[name, &server.to_string()], *matches);
+        page.add_flag(&agent_metrics::DNS_MATCH, &[name, &server.to_string()], *matches);
     }
 }
 
 fn add_member_metrics(page: &mut MetricsPage, snapshot: &AgentSnapshot) {
     for m in snapshot.member_views() {
         let member = m.name.as_str();
-        page.add_flag(&list::MEMBER_CONNECTED, &[member], m.connected);
+        page.add_flag(&agent_metrics::MEMBER_CONNECTED, &[member], m.connected);
         if let Some(ms) = m.rtt_ms {
-            page.add_sample(&list::LINK_RTT, &[member], ms / 1_000.0);
+            page.add_sample(&agent_metrics::LINK_RTT, &[member], ms / 1_000.0);
         }
-        let Some(voter) = m.name.parse().ok().and_then(|n| snapshot.facts.voter(&n)) else {
+        let Some(voter) = m.name.parse().ok().and_then(|n| snapshot.member_state.voter(&n)) else {
             continue;
         };
         let renewals = voter.renewals;
-        page.add_sample(&list::RENEWALS_SENT, &[member], renewals.sent as f64);
-        page.add_sample(&list::RENEWALS, &[member, "promised"], renewals.promised as f64);
-        page.add_sample(&list::RENEWALS, &[member, "refused"], renewals.refused as f64);
+        page.add_sample(&agent_metrics::RENEWALS_SENT, &[member], renewals.sent as f64);
+        page.add_sample(&agent_metrics::RENEWALS, &[member, "promised"], renewals.promised as f64);
+        page.add_sample(&agent_metrics::RENEWALS, &[member, "refused"], renewals.refused as f64);
         if let Some(duration) = voter.rtt {
-            page.add_sample(&list::RENEWAL_DURATION, &[member], duration.as_secs_f64());
+            page.add_sample(&agent_metrics::RENEWAL_DURATION, &[member], duration.as_secs_f64());
         }
     }
 }
 
 fn add_counters(page: &mut MetricsPage, shared: &AgentContext) {
-    let stats = shared.member.stats();
-    page.add_sample(&list::JOURNAL_WRITE_DURATION, &[], stats.write_latency_us as f64 / 1e6);
+    let stats = shared.member.counters();
+    page.add_sample(
+        &agent_metrics::JOURNAL_WRITE_DURATION,
+        &[],
+        stats.write_latency_us as f64 / 1e6,
+    );
     let state = shared.state();
     for (metric, count) in [
-        (&list::MESSAGES_IN, stats.messages_in),
-        (&list::MESSAGES_OUT, stats.messages_out),
-        (&list::MESSAGES_MALFORMED, stats.malformed_messages),
-        (&list::RENEWALS_ANSWERED, stats.renewals_answered),
-        (&list::JOURNAL_WRITES, stats.journal_writes),
-        (&list::STARTS, state.start_count),
-        (&list::START_FAILURES, state.start_failures),
-        (&list::STOP_FAILURES, state.stop_failures),
-        (&list::LEASE_LOSSES, state.lease_losses),
-        (&list::HISTORY_ROWS_LOST, shared.history.dropped_writes()),
+        (&agent_metrics::MESSAGES_IN, stats.messages_in),
+        (&agent_metrics::MESSAGES_OUT, stats.messages_out),
+        (&agent_metrics::MESSAGES_MALFORMED, stats.malformed_messages),
+        (&agent_metrics::RENEWALS_ANSWERED, stats.renewals_received),
+        (&agent_metrics::JOURNAL_WRITES, stats.journal_writes),
+        (&agent_metrics::STARTS, state.start_count),
+        (&agent_metrics::START_FAILURES, state.start_failures),
+        (&agent_metrics::STOP_FAILURES, state.stop_failures),
+        (&agent_metrics::LEASE_LOSSES, state.lease_losses),
+        (&agent_metrics::HISTORY_ROWS_LOST, shared.history.dropped_writes()),
     ] {
         page.add_sample(metric, &[], count as f64);
     }

@@ -1,8 +1,8 @@
 //! Finds the processes that belong to a ticket at this site (R18).
 //!
 //! This is for stores and resources that have no cgroup. Their processes inherit the ticket's tag
-//! (`tierce_executor::tag`) and its marks in the environment. Either one identifies a process, even
-//! after the agent restarts.
+//! (`tierce_executor::tag`) and environment variables such as `TIERCE_TICKET`. Either one
+//! identifies a process, even after the agent restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,8 +12,8 @@ use tierce_executor::Settings;
 pub(crate) use tierce_executor::tag::Process;
 use tierce_executor::tag::{self, Tag, list_pids};
 
-/// The environment variable that excludes a process from scans. Handlers have it, and so do stores
-/// that run in a cgroup.
+/// A process with this environment variable is not counted as running under a ticket. Handlers have
+/// the variable, and so do data stores that run in a cgroup.
 pub(crate) const HANDLER_ENV_VAR: &str = "TIERCE_HANDLER";
 
 /// Identifies the agent that owns a process. The tenant is needed because several clusters, such as
@@ -48,7 +48,8 @@ pub fn executor_settings(config: &Config) -> Settings {
         settings.ocf_root.clone_from(root);
     }
     settings.agent_state_dir = config.runtime_dir();
-    // A killed stop must be over before the last resort is due.
+    // Shorten the wait between SIGTERM and SIGKILL, so that a timed-out stop action is gone before
+    // the guard's last resort is due.
     settings.sigterm_grace = settings.sigterm_grace.min(config.timing().watchdog / 3);
     settings
 }
@@ -66,7 +67,8 @@ pub(crate) fn find_by_ticket(
     let node = config.node_settings().map(|node| node.state_dir.display().to_string());
     tag::collect_processes_by_key(|pid| {
         let tag = Tag::from_pid(pid);
-        // Two agents on one machine can have the same names, but never the same tags.
+        // A match by environment is ignored if the process has another agent's tag. Two agents on
+        // one machine can use the same names, but never the same tags.
         let is_ours = |ticket: &String| {
             let node_tag = node.as_ref().map(|node| Tag::new(node, ticket));
             names.contains(ticket) && (tag.is_none() || tag == node_tag)

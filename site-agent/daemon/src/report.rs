@@ -16,7 +16,7 @@ use tierce_api::query::GetStatus;
 use tierce_config::Config;
 use tierce_rpc::{CallError, blocking};
 use tierce_sys::clock::{boottime, unix_time};
-use tierce_sys::process::{CaptureLimit, Runner};
+use tierce_sys::process::{CaptureLimit, ProgramRunner};
 use tierce_trace::{Redactions, Redactor, ReportArchive};
 
 use crate::backend;
@@ -50,8 +50,8 @@ const DIAGNOSTIC_COMMANDS: &[(&str, &[&str])] = &[
 /// the error instead. Also returns the redactions, so that the caller can remove the same secrets
 /// from other machines' reports.
 pub fn collect(config: &Config) -> (ReportArchive, Redactions) {
-    let mut parcel = ReportArchive::default();
-    parcel.add_file("status.json", fetch_status_json(&config.control_socket()));
+    let mut archive = ReportArchive::default();
+    archive.add_file("status.json", fetch_status_json(&config.control_socket()));
     let outputs = std::thread::scope(|scope| {
         let threads = DIAGNOSTIC_COMMANDS
             .iter()
@@ -60,12 +60,12 @@ pub fn collect(config: &Config) -> (ReportArchive, Redactions) {
         threads.into_iter().map(|(name, output)| (name, output.join())).collect::<Vec<_>>()
     });
     for (name, output) in outputs {
-        parcel.add_file(name, output.unwrap_or_default());
+        archive.add_file(name, output.unwrap_or_default());
     }
-    let cib = backend::select_backend(config).add_diagnostics(&mut parcel, capture_output);
+    let cib = backend::select_backend(config).add_diagnostics(&mut archive, capture_output);
     let default_dir = tierce_trace::default_recorder_dir().ok();
-    add_recordings(&mut parcel, config, default_dir.as_deref());
-    add_configs_and_redact(parcel, config, cib.as_deref())
+    add_recordings(&mut archive, config, default_dir.as_deref());
+    add_configs_and_redact(archive, config, cib.as_deref())
 }
 
 /// Returns a redactor that has learned the harmless names and the secrets in `config`.
@@ -95,7 +95,7 @@ pub(crate) fn redact_fault(redactor: &mut Redactor, text: &str) -> String {
 }
 
 fn add_configs_and_redact(
-    mut parcel: ReportArchive,
+    mut archive: ReportArchive,
     config: &Config,
     cib: Option<&[u8]>,
 ) -> (ReportArchive, Redactions) {
@@ -112,20 +112,20 @@ fn add_configs_and_redact(
     // Learn the secrets from the configurations before redacting the logs.
     let file = redact::redact_config(config, &mut redactor);
     let cib = cib.map(|text| redact::redact_cib(&String::from_utf8_lossy(text), &mut redactor));
-    parcel.redact(&mut redactor);
-    parcel.add_file("machine.json", machine.to_string());
-    parcel.add_file("agent.toml", file);
+    archive.redact(&mut redactor);
+    archive.add_file("machine.json", machine.to_string());
+    archive.add_file("agent.toml", file);
     if let Some(cib) = cib {
-        parcel.add_file("cib.xml", cib);
+        archive.add_file("cib.xml", cib);
     }
     let redactions = redactor.build_redactions();
-    parcel.remove_secrets(&redactions);
-    (parcel, redactions)
+    archive.remove_secrets(&redactions);
+    (archive, redactions)
 }
 
-/// Adds the recordings of this cluster only; the machine may have others. Daemons such as the
-/// site's node record to `default_dir`.
-fn add_recordings(parcel: &mut ReportArchive, config: &Config, default_dir: Option<&Path>) {
+/// Adds the flight recordings of this cluster, but not those of other clusters on the machine.
+/// `default_dir` is searched too, because the node process records there.
+fn add_recordings(archive: &mut ReportArchive, config: &Config, default_dir: Option<&Path>) {
     let mut dirs = vec![("dumps", config.data.join("dumps"))];
     for dir in config.recorder_dir.as_deref().into_iter().chain(default_dir) {
         dirs.extend([("recorder", dir.to_owned()), ("dumps", dir.join("dumps"))]);
@@ -139,7 +139,7 @@ fn add_recordings(parcel: &mut ReportArchive, config: &Config, default_dir: Opti
         owner if process.starts_with("site@") => owner == node,
         owner => owner == config.tenant,
     };
-    parcel.add_recordings(&dirs, &is_ours, &|_| true);
+    archive.add_recordings(&dirs, &is_ours, &|_| true);
 }
 
 /// Collects and packs the report for a remote requester. Returns no bytes if packing fails.
@@ -150,7 +150,8 @@ pub(crate) fn collect_archive(config: &Config) -> Vec<u8> {
     })
 }
 
-/// Describes this machine. `id` does not depend on the requester or on the address that was used.
+/// Describes this machine. `id` is the same whichever address the requester used, so a machine that
+/// was reached twice can be recognized.
 fn machine_info(config: &Config) -> serde_json::Value {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default().trim().to_owned();
     let data = std::fs::metadata(&config.data).map(|m| format!("{:x}-{:x}", m.dev(), m.ino()));
@@ -182,9 +183,9 @@ fn fetch_status_json(socket: &Path) -> Vec<u8> {
 /// stderr or by the error.
 fn capture_output(argv: &[&str]) -> Vec<u8> {
     // Keep the tail, because the newest log lines are the most useful.
-    let runner = Runner {
+    let runner = ProgramRunner {
         stdout: CaptureLimit::Tail(MAX_REPORT_OUTPUT_BYTES),
-        ..Runner::new(REPORT_QUERY_TIMEOUT)
+        ..ProgramRunner::new(REPORT_QUERY_TIMEOUT)
     };
     let mut transcript = format!("$ {}\n", argv.join(" ")).into_bytes();
     match runner.blocking_run(Command::new(argv[0]).args(&argv[1..])) {
@@ -355,17 +356,18 @@ params = { login = "root:toor", user = "AKIAIOSFODNN7", port = "Tr0ub4dor", pass
                 [("ticket", "web".into()), ("term", 8_u64.into()), ("said", (&message).into())];
             recorder.record("alarm", &[&fields[..], &[("params", (&params).into())]].concat());
         }
-        let mut parcel = ReportArchive::default();
-        parcel.add_file("log.txt", insert_secrets(LOG_TEMPLATE));
-        parcel.add_file("status.json", r#"{"member":"paris","tickets":[{"name":"web","term":8}]}"#);
-        add_recordings(&mut parcel, &config, None);
-        let (parcel, _) =
-            add_configs_and_redact(parcel, &config, Some(insert_secrets(CIB_TEMPLATE).as_bytes()));
+        let mut archive = ReportArchive::default();
+        archive.add_file("log.txt", insert_secrets(LOG_TEMPLATE));
+        archive
+            .add_file("status.json", r#"{"member":"paris","tickets":[{"name":"web","term":8}]}"#);
+        add_recordings(&mut archive, &config, None);
+        let (archive, _) =
+            add_configs_and_redact(archive, &config, Some(insert_secrets(CIB_TEMPLATE).as_bytes()));
 
-        let (recordings, _) = parcel.parse_recordings();
+        let (recordings, _) = archive.parse_recordings();
         assert_eq!(recordings.iter().map(|r| &*r.process).collect::<Vec<_>>(), ["agent@paris"]);
         let mut texts: Vec<_> =
-            parcel.files().map(|(_, text)| String::from_utf8_lossy(text).into_owned()).collect();
+            archive.files().map(|(_, text)| String::from_utf8_lossy(text).into_owned()).collect();
         let secrets: Vec<_> = (1..=40).map(|n| insert_secrets(&format!("§{n}"))).collect();
         let found: Vec<_> =
             secrets.iter().filter(|s| texts.iter().any(|t| t.contains(*s))).collect();

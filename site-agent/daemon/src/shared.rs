@@ -1,6 +1,6 @@
 //! The state that the main loop, the control socket and the metrics share.
 //!
-//! The main loop writes the state. The others read it and wait for changes.
+//! The main loop writes most of the state. The other tasks mainly read it and wait for changes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -58,7 +58,7 @@ impl TicketFailure {
     }
 }
 
-/// A service that has started here, and that clients could not reach yet.
+/// A service that has started here, and is not yet known to be reachable by clients.
 #[derive(Clone, Debug)]
 pub(crate) struct UnreachableService {
     pub(crate) term: Term,
@@ -71,7 +71,7 @@ pub(crate) struct UnreachableService {
 pub(crate) struct ActionStats {
     pub(crate) last_start_duration: Option<Duration>,
     pub(crate) last_stop_duration: Option<Duration>,
-    /// Reset by a successful start.
+    /// The number of failures since the last successful start.
     pub(crate) failed_starts: u32,
 }
 
@@ -219,7 +219,8 @@ impl AgentContext {
         crate::health::local_ticket_fault(&status, self.state().missing_prerequisites.get(ticket))
     }
 
-    /// Returns true if the runner needs the new list.
+    /// Returns true if the runner must be sent the list, because it has changed since it was last
+    /// sent.
     pub(crate) fn replace_ticket_names(&self, names: BTreeMap<TicketId, String>) -> bool {
         let mut state = self.state();
         let changed = std::mem::take(&mut state.has_unsent_names) || state.ticket_names != names;
@@ -229,8 +230,9 @@ impl AgentContext {
         changed
     }
 
-    /// Records one name as soon as an event needs it. The runner must still receive the name,
-    /// because without the ticket's id it could never report a handler's refusal.
+    /// Caches one ticket's name ahead of the next full refresh, and marks the list as unsent. The
+    /// runner must still learn the ticket's id, or it could never report that a handler blocks the
+    /// ticket.
     pub(crate) fn insert_ticket_name(&self, ticket: TicketId, name: String) {
         let mut state = self.state();
         state.has_unsent_names |= state.ticket_names.insert(ticket, name).is_none();

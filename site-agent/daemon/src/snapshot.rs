@@ -44,7 +44,7 @@ pub(crate) struct MemberSnapshot {
     pub(crate) now: ClockReadings,
     pub(crate) local_name: MemberName,
     pub(crate) config_digest: [u8; 16],
-    pub(crate) standing: Participation,
+    pub(crate) participation: Participation,
     pub(crate) identity: Option<(ClusterId, MemberId)>,
     pub(crate) leader: Option<MemberName>,
     pub(crate) is_leader: bool,
@@ -57,7 +57,8 @@ pub(crate) struct MemberSnapshot {
     pub(crate) clock_distrust_reason: Option<String>,
     pub(crate) voters: Vec<VoterLeaseStatus>,
     pub(crate) peers: BTreeMap<MemberName, PeerSnapshot>,
-    /// Empty unless this member is the leader.
+    /// The sessions and tickets for which the failover controller is collecting fence votes. Empty
+    /// unless this member is the leader.
     pub(crate) fence_suspects: BTreeSet<FenceTarget>,
     /// Covers only the promises that this member has given as a voter.
     pub(crate) promise_remaining: BTreeMap<SessionId, Duration>,
@@ -109,13 +110,14 @@ impl MemberSnapshot {
             now,
             local_name: member.settings().name.clone(),
             config_digest: member.settings().config_digest,
-            standing: member.participation().clone(),
+            participation: member.participation().clone(),
             identity: member.identity(),
             leader: member.leader().cloned(),
             is_leader: member.is_ready_leader(),
             session: holder.and_then(Holder::session),
             lease_deadline: holder.and_then(Holder::lease_deadline),
-            // A member that is out of service has another reason, which its standing gives.
+            // The holder also has a distrust reason while the member is out of service. That is no
+            // clock fault, and `participation` reports it.
             clock_distrust_reason: holder
                 .and_then(Holder::distrust_reason)
                 .filter(|_| *member.participation() == Participation::Active)
@@ -137,7 +139,9 @@ impl MemberSnapshot {
 
     /// Returns true if this member takes part, knows a leader, and is connected to a majority.
     pub(crate) fn is_quorate(&self) -> bool {
-        self.standing == Participation::Active && self.leader.is_some() && self.reaches_majority()
+        self.participation == Participation::Active
+            && self.leader.is_some()
+            && self.reaches_majority()
     }
 
     /// Counts this member and the connected voters. A leader is not required.
@@ -147,7 +151,7 @@ impl MemberSnapshot {
     }
 
     pub(crate) fn no_quorum_reason(&self) -> String {
-        match &self.standing {
+        match &self.participation {
             Participation::NoCluster if self.is_awaiting_admission() => {
                 "the cluster does not know this member's store".to_owned()
             }
@@ -182,7 +186,7 @@ impl MemberSnapshot {
 
     /// Returns true if this member has no cluster while a peer has one.
     pub(crate) fn is_awaiting_admission(&self) -> bool {
-        self.standing == Participation::NoCluster
+        self.participation == Participation::NoCluster
             && self.peers.values().any(|peer| peer.has_cluster)
     }
 
@@ -194,7 +198,8 @@ impl MemberSnapshot {
             .collect()
     }
 
-    /// The other site of a pair, if it has not rejoined since this one forced a grant.
+    /// In a cluster of two sites, returns the other site if it has not rejoined since this site
+    /// forced a grant.
     pub(crate) fn left_behind_site(&self) -> Option<&MemberName> {
         let (_, other) = self.configuration.as_ref()?.site_behind_forced_grant()?;
         Some(&other.name).filter(|name| **name != self.local_name)

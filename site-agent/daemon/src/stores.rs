@@ -17,9 +17,9 @@ pub(crate) fn history_dir(config: &Config) -> PathBuf {
     config.data.join("index")
 }
 
-/// Reports the agent's store, its node's journal or its history if this release does not know the
-/// format. It changes nothing and takes no lock. `None` does not prove that they are usable: only
-/// opening them reports other errors.
+/// Returns a finding if the agent's store, the node's journal or the history has a format that this
+/// release does not know. Changes nothing and takes no lock. `None` does not prove that they are
+/// usable, because other errors show only when they are opened.
 pub fn find_unknown_format(config: &Config) -> Option<Finding> {
     check_store_format(&store_dir(config))
         .or_else(|| check_store_format(&config.node_settings()?.state_dir.join(JOURNAL_DIR)))

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use cluster::{AgentCluster, SITES, has_prerequisites};
 use requests::{
-    WAIT_TIMEOUT, expect_reply, fetch_ticket, grant_request, is_formed, move_request,
+    WAIT_TIMEOUT, expect_reply, fetch_ticket, grant_request, is_cluster_formed, move_request,
     revoke_request, start_cluster, str_field, ticket_holder, unchanged_config, wait_for_status,
 };
 use serde_json::Value;
@@ -20,7 +20,8 @@ use tierce_bgp::Asn;
 use tierce_servers::bgp::{Collector, CollectorConfig};
 use tierce_tests::wait::Wait;
 
-/// Lower in debug builds, which check the invariants of all tickets after every step.
+/// The count is lower in debug builds, because they check the invariants of all tickets after every
+/// step.
 const SCALE_TICKET_COUNT: usize = if cfg!(debug_assertions) { 50 } else { 1_000 };
 
 #[test]
@@ -42,7 +43,7 @@ fn cluster_forms_grants_moves_fails_over_and_shuts_down() {
             &cluster,
             site,
             "a cluster with both sessions and the file's ticket",
-            is_formed,
+            is_cluster_formed,
         );
     }
 
@@ -86,11 +87,12 @@ fn cluster_forms_grants_moves_fails_over_and_shuts_down() {
 
     // The killed site restarts from its store and rejoins as a standby.
     cluster.start_agent(rome);
-    wait_for_status(&cluster, rome, "the dead site is back", is_formed);
+    wait_for_status(&cluster, rome, "the dead site is back", is_cluster_formed);
     let state = fetch_ticket(&cluster, rome);
     assert_eq!(str_field(&state, "site"), paris, "{state}");
 
-    // The new holder's agent restarts within its lease: the ticket and its term stay.
+    // Restart the new holder's agent. If it is back within its lease, the ticket and its term must
+    // not change.
     let before = fetch_ticket(&cluster, paris)["term"].clone();
     cluster.kill_agent(paris);
     cluster.start_agent(paris);
@@ -155,27 +157,27 @@ fn a_frozen_holder_is_stopped_by_its_guard_before_another_site_runs() {
     cluster.signal_agent(rome, nix::sys::signal::Signal::SIGCONT);
     // The resumed agent must recognize the new holder and start nothing.
     wait_for_status(&cluster, rome, "the thawed agent sees the new holder", |s| {
-        is_formed(s) && ticket_holder(s) == Some(paris)
+        is_cluster_formed(s) && ticket_holder(s) == Some(paris)
     });
     for _ in 0..100 {
         cluster.assert_no_overlap();
         std::thread::sleep(Duration::from_millis(10));
     }
     assert!(cluster.resource_runs_at(paris));
-    // Not asserted: on a busy machine the guard may miss its stop deadline and take the last
-    // resort.
+    // The last resort is only printed, not asserted to be absent, because on a busy machine the
+    // guard may miss its stop deadline.
     eprintln!("last resort: {:?}", cluster.recorded_last_resort(rome));
 }
 
-/// The revoke is committed while the holder's agent is dead. The restarted agent finds it in the
-/// ledger while the previous agent's resources still run.
+/// The revoke is sent while the holder's agent is dead. The restarted agent finds it in the ledger
+/// while the previous agent's resources still run.
 #[test]
 fn restarted_agent_stops_resources_before_completing_revoke() {
     if !has_prerequisites() {
         return;
     }
     let [paris, rome] = SITES;
-    // T = 6 s: there is time to come back within the lease.
+    // The `lan` profile's promises last 6 s, which lets the agent restart within its lease.
     let mut cluster = start_cluster(|_, text| text.replace("metro-fast", "lan"));
     expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
     cluster.kill_agent(paris);
@@ -276,7 +278,7 @@ fn agent_locks_data_serves_health_and_validates_requests() {
         "paris" => text.replace("profile = \"metro-fast\"", &metrics),
         _ => text,
     });
-    // A second agent on the same data never runs.
+    // A second agent must refuse to run on the same data directory.
     let (code, output) = cluster.run_agent_command(&["run"], "paris.toml");
     assert!(code == Some(1) && output.contains("another agent uses"), "{code:?} {output}");
     let mode = cluster.path("paris/control.sock").metadata().expect("a socket").permissions();
@@ -386,7 +388,7 @@ fn new_lease_times_apply_once_all_sites_configure_them() {
         cluster.terminate_agent(site);
         cluster.replace_in_config(site, "profile = ", "timing = { promise = \"7s\" }\nprofile = ");
         cluster.start_agent(site);
-        wait_for_status(&cluster, site, "both sites are there", is_formed);
+        wait_for_status(&cluster, site, "both sites are there", is_cluster_formed);
         if site == paris {
             assert_eq!(promise(&cluster.request(paris, &status)), Some(before.clone()), "one file");
         }
@@ -462,7 +464,7 @@ fn scrape_exports_all_ticket_route_and_dns_metrics() {
         });
     assert!(!scraped.contains("tierce_findings"), "all is well: {scraped}");
     let listed = tierce_metrics::agent::ALL.iter().map(|m| m.name);
-    // This ticket has no data. The tests with PostgreSQL scrape the copies.
+    // The copy metrics are absent because this ticket has no data. The PostgreSQL tests cover them.
     let absent = [
         "tierce_findings",
         "tierce_copy_state",
@@ -483,8 +485,8 @@ fn standby_agent_serves_metrics_and_reports_not_ready() {
     let [paris, _] = SITES;
     let port = std::net::TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().unwrap();
     let mut cluster = AgentCluster::new(|_, text| {
-        // In a clustered site the nodes own the resources. This agent's node is unreachable, so it
-        // stays on standby.
+        // Remove the resource, because a multi-node site defines its resources in the cluster. The
+        // node's socket does not exist, so the agent stays on standby.
         let (text, _) = text.split_once("[[ticket.resource]]").expect("a resource");
         let nodes =
             format!("metrics = \"{port}\"\ncluster = {{ socket = \"/nowhere\" }}\nprofile =");
@@ -507,7 +509,7 @@ const IDLE_CONNECTION_COUNT: usize = 20_000;
 fn max_connections_per_process() -> usize {
     use nix::sys::resource::{Resource, getrlimit};
     let (_, limit) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
-    // A pair of addresses has some 28,000 ports.
+    // Stay well below the roughly 28,000 ephemeral ports that one pair of addresses has.
     (usize::try_from(limit).unwrap_or(usize::MAX) - 100).min(15_000)
 }
 
@@ -525,7 +527,8 @@ fn child_process_holds_idle_connections() {
     setrlimit(Resource::RLIMIT_NOFILE, limit, limit).expect("the file limit is raised");
     let to = SockaddrIn::new(127, 0, 0, 1, port.parse().expect("a port"));
     let open = |n: usize| {
-        // If one address had most of its ports in use, the kernel would search them for seconds.
+        // Spread the connections over many source addresses. If one address had most of its ports
+        // in use, the kernel would search for a free one for seconds.
         let from = SockaddrIn::new(127, 1, n as u8, number.parse().expect("a number"), 0);
         let kind = (SockType::Stream, SockFlag::SOCK_NONBLOCK);
         let fd = socket(AddressFamily::Inet, kind.0, kind.1, None).expect("a socket");
@@ -599,7 +602,7 @@ fn start_cluster_with_ca() -> AgentCluster {
         cluster.start_agent(site);
     }
     for site in SITES {
-        wait_for_status(&cluster, site, "a majority", is_formed);
+        wait_for_status(&cluster, site, "a majority", is_cluster_formed);
     }
     cluster
 }
@@ -622,7 +625,7 @@ fn ca_revokes_removed_member_but_not_readmitted_one() {
     wait_for_status(&cluster, "paris", "admission", |_| {
         cluster.request("paris", &admit)["reply"] == "done"
     });
-    wait_for_status(&cluster, "rome", "rome is back", is_formed);
+    wait_for_status(&cluster, "rome", "rome is back", is_cluster_formed);
     let output = remove_member_via_rome(&cluster, "zurich");
     assert!(
         output.contains("paris revokes") && output.ends_with("all members know it"),

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::agent::cluster::{self, AgentCluster, SITES, has_prerequisites};
 use crate::agent::requests::{
-    WAIT_TIMEOUT, expect_reply, fetch_ticket, grant_request, is_formed, move_request,
+    WAIT_TIMEOUT, expect_reply, fetch_ticket, grant_request, is_cluster_formed, move_request,
     revoke_request, start_cluster, str_field, unchanged_config, wait_for_status,
 };
 use serde_json::{Value, json};
@@ -22,9 +22,9 @@ fn copy_dir(from: &Path, to: &Path) {
     assert!(done.is_ok_and(|s| s.success()), "{} is not copied", from.display());
 }
 
-/// A mark file is named after its store's id in hex, so this searches the store's files for those
-/// bytes.
-fn find_store_marks(store: &Path) -> Vec<PathBuf> {
+/// Finds the boot marker files, in which the machine remembers how far `store` was written. A
+/// marker is named after the store's id in hex, so this searches the store's files for those bytes.
+fn find_boot_markers(store: &Path) -> Vec<PathBuf> {
     let contents: Vec<Vec<u8>> =
         list_dir(store).iter().map(|f| fs::read(f).expect("readable")).collect();
     let belongs_to_store = |mark: &PathBuf| {
@@ -68,8 +68,6 @@ fn wait_for_log(cluster: &AgentCluster, site: &str, expected: &str) {
         .with_diagnostics(|| cluster.log_tails())
         .until(|| cluster.read_log(site).contains(expected));
 }
-
-// --- stores ---------------------------------------------------------------------------------
 
 type CorruptStoreFn = fn(&Path, &Path);
 
@@ -158,7 +156,7 @@ fn damaged_or_foreign_store_fails_startup_with_remedy() {
     for site in [paris, rome] {
         cluster.start_agent(site);
     }
-    wait_for_status(&cluster, paris, "the cluster with the good store", is_formed);
+    wait_for_status(&cluster, paris, "the cluster with the good store", is_cluster_formed);
 }
 
 #[test]
@@ -172,12 +170,13 @@ fn stale_or_wiped_store_is_excluded_until_readmitted() {
     assert_eq!(cluster.terminate_agent(rome), Some(0), "{}", cluster.log_tails());
     copy_dir(&store, &older);
     cluster.start_agent(rome);
-    wait_for_status(&cluster, rome, "rome is back", is_formed);
+    wait_for_status(&cluster, rome, "rome is back", is_cluster_formed);
     expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
     expect_reply(&cluster, paris, &revoke_request(), "done");
     assert_eq!(cluster.terminate_agent(rome), Some(0), "{}", cluster.log_tails());
 
-    // After a restore from backup, the machine's mark file reveals the newer writes (R5c).
+    // Restore the older copy. The agent must refuse it, because the boot marker file records the
+    // newer writes (R5c).
     fs::remove_dir_all(&store).expect("removed");
     copy_dir(&older, &store);
     cluster.start_agent(rome);
@@ -186,11 +185,11 @@ fn stale_or_wiped_store_is_excluded_until_readmitted() {
     assert!(log.contains("is an older copy: it ends with record"), "{log}");
     assert!(log.contains("have the member re-admitted: tierce sites admit"), "{log}");
 
-    // A reboot deletes the mark file. The stale copy then passes all local checks, so only the
-    // peers can detect it.
+    // Delete the boot marker file, as a reboot would. The stale copy then passes all local checks,
+    // so only the peers can detect it.
     fs::remove_dir_all(&store).expect("removed");
     copy_dir(&older, &store);
-    for mark in find_store_marks(&store) {
+    for mark in find_boot_markers(&store) {
         fs::remove_file(mark).expect("forgotten");
     }
     cluster.start_agent(rome);
@@ -222,15 +221,13 @@ fn stale_or_wiped_store_is_excluded_until_readmitted() {
     let admit = json!({"ask": "admit", "member": rome});
     expect_reply(&cluster, paris, &admit, "done");
     wait_for_status(&cluster, rome, "it takes part again", |s| s["standing"] == "taking-part");
-    wait_for_status(&cluster, paris, "it has a session", is_formed);
+    wait_for_status(&cluster, paris, "it has a session", is_cluster_formed);
     expect_reply(&cluster, paris, &grant_request(rome, 20_000), "done");
     assert!(cluster.resource_runs_at(rome));
     // The readmitted member gets a new id, so that the old id never votes again.
     let peer_status = fetch_status(&cluster, paris);
     assert!(find_member(&peer_status, rome)["number"].as_u64() > Some(3), "{peer_status:#}");
 }
-
-// --- certificates ---------------------------------------------------------------------------
 
 #[test]
 fn foreign_ca_certificate_is_refused_and_logged_by_both_sites() {
@@ -284,7 +281,7 @@ fn expired_certificate_is_refused_and_raises_alarm() {
     ca.rotate_member_credentials(&cluster.path("rome/pki")).expect("rotated");
     cluster.kill_agent(rome);
     cluster.start_agent(rome);
-    wait_for_status(&cluster, paris, "the cluster is founded", is_formed);
+    wait_for_status(&cluster, paris, "the cluster is founded", is_cluster_formed);
 }
 
 #[test]
@@ -313,8 +310,6 @@ fn removed_member_is_revoked_and_cannot_reconnect() {
     cluster.start_agent(rome);
     wait_for_log(&cluster, paris, "connection refused: revoked");
 }
-
-// --- files ----------------------------------------------------------------------------------
 
 #[test]
 fn config_mismatch_blocks_formation_but_later_only_alarms() {
@@ -350,7 +345,7 @@ fn config_mismatch_blocks_formation_but_later_only_alarms() {
     cluster.kill_agent(rome);
     cluster.replace_in_config(rome, other, same);
     cluster.start_agent(rome);
-    wait_for_status(&cluster, paris, "founded on one file", is_formed);
+    wait_for_status(&cluster, paris, "founded on one file", is_cluster_formed);
     // After formation a mismatch blocks nothing, because the ledger's policy is authoritative.
     cluster.replace_in_config(rome, same, other);
     expect_reply(&cluster, rome, &json!({"ask": "reload"}), "done");
@@ -379,15 +374,14 @@ fn unsafe_lease_times_fail_startup_and_show_the_numbers() {
     });
     let (code, stderr) = cluster.run_agent_command(&["run", "--foreground"], "paris.toml");
     assert_eq!(code, Some(78), "{stderr}");
-    // The error must show both sides of the inequality: B + W (1+rho) + wake-up, and H.
+    // The error must show both sides of the violated inequality: the time needed for a stop (stop
+    // budget, watchdog timeout with drift, and wake-up), and the usable lease.
     for word in ["I2", "1126 ms", "960.198 ms", "raise the promise time T"] {
         assert!(stderr.contains(word), "{word} is not in {stderr}");
     }
     assert!(stderr.contains("effect: nothing was started"), "{stderr}");
     assert!(!cluster.path("paris/store").exists(), "a store was created");
 }
-
-// --- handlers and resources -----------------------------------------------------------------
 
 pub(crate) fn write_script(cluster: &AgentCluster, path: &str, body: &str) {
     let path = cluster.path(path);
@@ -429,7 +423,7 @@ fn hanging_handler_blocks_grants_to_its_site_with_reason() {
     for site in SITES {
         cluster.start_agent(site);
     }
-    wait_for_status(&cluster, paris, "the cluster", is_formed);
+    wait_for_status(&cluster, paris, "the cluster", is_cluster_formed);
     let reason = |s: &Value| s["tickets"][0]["sites"][rome].as_str().unwrap_or_default().to_owned();
     let status =
         wait_for_status(&cluster, paris, "the reason", |s| reason(s).contains("still running"));
@@ -475,7 +469,8 @@ fn failed_stop_keeps_ticket_until_forced_revoke_kills_resource() {
         return;
     }
     let [paris, rome] = SITES;
-    // T = 6 s, B = 2 s: a busy machine loses no lease meanwhile.
+    // Use the `lan` profile (6 s promise, 2 s stop budget), so that a busy machine loses no lease
+    // during the test.
     let mut cluster = AgentCluster::new(|site, text| match site {
         "rome" => {
             let dir = cluster_dir_from_config(&text);
@@ -497,7 +492,7 @@ fn failed_stop_keeps_ticket_until_forced_revoke_kills_resource() {
     for site in SITES {
         cluster.start_agent(site);
     }
-    wait_for_status(&cluster, paris, "the cluster", is_formed);
+    wait_for_status(&cluster, paris, "the cluster", is_cluster_formed);
     let is_daemon_alive = || {
         let pid = fs::read_to_string(cluster.path("daemon")).unwrap_or_default();
         let stat = fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap_or_default();

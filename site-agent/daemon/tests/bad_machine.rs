@@ -1,6 +1,6 @@
-//! Tests agent processes on a machine with a faulty clock, disk or firewall. A wall clock step has
-//! no effect, a drifting clock stops its own site, and a full disk stops the voter and its
-//! services. docs/specification.md lists the faults and their tests.
+//! Tests agent processes on a machine with a faulty clock, disk or firewall. A wall clock step must
+//! have no effect, a holder with a drifting clock must stop its services, and a full disk must stop
+//! the agent and its services. docs/specification.md lists the faults and their tests.
 //!
 //! The tests manipulate clocks by preloading libfaketime.
 
@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use crate::agent::cluster::{AgentCluster, SITES, has_prerequisites};
 use crate::agent::requests::{
-    WAIT_TIMEOUT, expect_reply, fetch_ticket, grant_request, is_formed, move_request, str_field,
-    ticket_holder, wait_for_status,
+    WAIT_TIMEOUT, expect_reply, fetch_ticket, grant_request, is_cluster_formed, move_request,
+    str_field, ticket_holder, wait_for_status,
 };
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -61,12 +61,11 @@ fn fetch_status(cluster: &AgentCluster, site: &str) -> Value {
     cluster.request(site, &json!({"ask": "status", "linear": false}))
 }
 
-/// With T = 6 s, neither a busy machine nor the overhead of libfaketime costs a lease.
+/// The `lan` profile's promises last 6 s, so neither a busy machine nor the overhead of libfaketime
+/// costs a lease.
 fn with_lan_profile(text: &str) -> String {
     text.replace("metro-fast", "lan")
 }
-
-// --- clocks ---------------------------------------------------------------------------------
 
 #[test]
 fn wall_clock_step_affects_neither_lease_nor_handshakes() {
@@ -79,7 +78,7 @@ fn wall_clock_step_affects_neither_lease_nor_handshakes() {
     cluster.start_agent_with_env(paris, &env);
     cluster.start_agent(rome);
     for site in SITES {
-        wait_for_status(&cluster, site, "the cluster", is_formed);
+        wait_for_status(&cluster, site, "the cluster", is_cluster_formed);
     }
     let done = expect_reply(&cluster, rome, &grant_request(paris, 20_000), "done");
     let term = &done["term"];
@@ -101,7 +100,7 @@ fn wall_clock_step_affects_neither_lease_nor_handshakes() {
         // hour.
         assert_eq!(cluster.terminate_agent(rome), Some(0), "{}", cluster.log_tails());
         cluster.start_agent(rome);
-        wait_for_status(&cluster, rome, "rome is let in again", is_formed);
+        wait_for_status(&cluster, rome, "rome is let in again", is_cluster_formed);
         // The only effect is an alarm about the skew, which helps in comparing the sites' logs.
         let with_alarms = wait_for_status(&cluster, rome, "a note", |s| !alarm_texts(s).is_empty());
         for alarm in alarm_texts(&with_alarms) {
@@ -120,10 +119,11 @@ fn holder_with_slow_clock_stops_before_takeover() {
     let Some(library) = find_libfaketime().filter(|_| has_prerequisites()) else { return };
     let [paris, rome] = SITES;
     let mut cluster = AgentCluster::new(|_, text| text);
-    // A drift of 2.5 % exceeds the allowed 1 % plus the slack after about four seconds.
+    // Paris's clock runs 2.5 % slow. After about four seconds, its lag exceeds the tolerance, which
+    // is 1 % plus a fixed slack.
     cluster.start_agent_with_env(paris, &clock_rate_env(&library, "0.975"));
     cluster.start_agent(rome);
-    wait_for_status(&cluster, rome, "the cluster", is_formed);
+    wait_for_status(&cluster, rome, "the cluster", is_cluster_formed);
     expect_reply(&cluster, rome, &grant_request(paris, 20_000), "done");
     let with_alarms = wait_for_status(&cluster, paris, "the clock alarm", |s| {
         alarm_texts(s).iter().any(|a| a.contains("this node's clock is not to be trusted"))
@@ -137,7 +137,7 @@ fn holder_with_slow_clock_stops_before_takeover() {
     ] {
         assert!(entries.contains(expected), "{expected} is not in {entries}");
     }
-    // `wait_for_status` asserts on every poll that the sites do not overlap.
+    // `wait_for_status` asserts on every poll that the resource does not run at both sites.
     wait_for_status(&cluster, rome, "it runs elsewhere", |s| {
         ticket_holder(s) == Some(rome) && cluster.resource_runs_at(rome)
     });
@@ -145,7 +145,7 @@ fn holder_with_slow_clock_stops_before_takeover() {
     // A restart with a correct clock makes paris eligible again.
     assert_eq!(cluster.terminate_agent(paris), Some(0), "{}", cluster.log_tails());
     cluster.start_agent(paris);
-    wait_for_status(&cluster, paris, "paris is back", is_formed);
+    wait_for_status(&cluster, paris, "paris is back", is_cluster_formed);
     expect_reply(&cluster, rome, &move_request(paris), "done");
     assert!(cluster.resource_runs_at(paris));
 }
@@ -157,7 +157,7 @@ fn voter_with_fast_clock_raises_alarm_and_moves_no_ticket() {
     let mut cluster = AgentCluster::new(|_, text| with_lan_profile(&text));
     cluster.start_agent(paris);
     cluster.start_agent_with_env(rome, &clock_rate_env(&library, "1.05"));
-    wait_for_status(&cluster, paris, "the cluster", is_formed);
+    wait_for_status(&cluster, paris, "the cluster", is_cluster_formed);
     let done = expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
     let expected = "the clock of rome differs by";
     wait_for_status(&cluster, paris, "it is named", |s| {
@@ -185,8 +185,6 @@ fn voter_with_fast_clock_raises_alarm_and_moves_no_ticket() {
     }
 }
 
-// --- the disk -------------------------------------------------------------------------------
-
 /// Moves this thread, and every process that it spawns, into new network and mount namespaces.
 fn unshare_namespaces() {
     use nix::mount::{MsFlags, mount};
@@ -203,7 +201,7 @@ fn capture_stdout(argv: &[&str]) -> String {
     String::from_utf8_lossy(&out.stdout).into_owned()
 }
 
-/// Returns (the address is assigned, the gate is open).
+/// Returns whether the service address is assigned, and whether its gate is open.
 fn address_and_gate_state() -> (bool, bool) {
     let rules = capture_stdout(&["nft", "list", "table", "inet", "tierce"]);
     let address =
@@ -239,7 +237,7 @@ fn full_disk_shuts_gate_and_stops_agent_until_space_is_free() {
     for site in SITES {
         cluster.start_agent(site);
     }
-    wait_for_status(&cluster, paris, "the cluster", is_formed);
+    wait_for_status(&cluster, paris, "the cluster", is_cluster_formed);
     expect_reply(&cluster, paris, &grant_request(rome, 20_000), "done");
     assert!(cluster.resource_runs_at(rome));
     assert_eq!(address_and_gate_state(), (true, true));
@@ -306,7 +304,7 @@ fn full_disk_shuts_gate_and_stops_agent_until_space_is_free() {
     wait_for_status(&cluster, paris, "rome has begun", |_| {
         cluster.read_log(rome).contains("space is available")
     });
-    wait_for_status(&cluster, rome, "rome is back", is_formed);
+    wait_for_status(&cluster, rome, "rome is back", is_cluster_formed);
     assert_eq!(fetch_status(&cluster, rome)["standing"], "taking-part");
 }
 
@@ -325,7 +323,7 @@ fn grant_fails_over_when_target_interface_is_down() {
     for site in SITES {
         cluster.start_agent(site);
     }
-    wait_for_status(&cluster, "rome", "the cluster", is_formed);
+    wait_for_status(&cluster, "rome", "the cluster", is_cluster_formed);
     let reply = expect_reply(&cluster, "rome", &grant_request("rome", 25_000), "error");
     assert!(reply["code"] == 1 && reply.to_string().contains("dark is down"), "{reply}");
     wait_for_status(&cluster, "paris", "the other site serves", |s| {
@@ -340,7 +338,8 @@ fn assert_takeover_with_frozen_disk(agent_is_frozen: bool) {
     }
     unshare_namespaces();
     let [paris, rome] = SITES;
-    // The flight recorder is in /run by default, and not on that disk.
+    // Move the flight recorder off the disk that will be frozen. A real installation keeps it in
+    // /run.
     let mut cluster =
         AgentCluster::new(|_, text| with_lan_profile(&text).replace("/recorder", ".recorder"));
     let [data, original] = [paris, "original"].map(|name| cluster.path(name));
@@ -351,7 +350,7 @@ fn assert_takeover_with_frozen_disk(agent_is_frozen: bool) {
     for site in SITES {
         cluster.start_agent(site);
     }
-    wait_for_status(&cluster, rome, "the cluster", is_formed);
+    wait_for_status(&cluster, rome, "the cluster", is_cluster_formed);
     expect_reply(&cluster, rome, &grant_request(paris, 20_000), "done");
 
     if agent_is_frozen {
@@ -383,8 +382,6 @@ fn the_guard_stops_the_service_while_agent_and_disk_are_frozen() {
     assert_takeover_with_frozen_disk(true);
 }
 
-// --- the firewall ---------------------------------------------------------------------------
-
 #[test]
 fn a_standby_restores_its_gate_and_has_a_finding_while_it_cannot() {
     if !has_prerequisites() {
@@ -401,7 +398,7 @@ fn a_standby_restores_its_gate_and_has_a_finding_while_it_cannot() {
     for site in SITES {
         cluster.start_agent(site);
     }
-    wait_for_status(&cluster, paris, "the cluster", is_formed);
+    wait_for_status(&cluster, paris, "the cluster", is_cluster_formed);
     expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
     let is_guarded =
         || capture_stdout(&["nft", "list set inet tierce guarded4"]).contains("192.0.2.10");

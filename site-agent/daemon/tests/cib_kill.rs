@@ -15,7 +15,8 @@ const KILL_COUNT: u64 = 40;
 
 fn read_verified_version(store: &CibStore) -> Option<Version> {
     let doc = store.read().unwrap_or_else(|error| panic!("after a kill: {error}"))?;
-    // The marker at the end repeats the version: a mixture of two CIBs would show.
+    // The marker at the end of the CIB repeats the epoch from its start, so a mixture of two writes
+    // is detected.
     let version = Version::from_element(doc.root()).expect("it has a version");
     let marker = doc.root().child("configuration").and_then(|part| part.attr("marker"));
     assert_eq!(marker, Some(version.epoch.to_string().as_str()));

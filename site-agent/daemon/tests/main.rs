@@ -1,5 +1,5 @@
 //! Integration tests of agent processes and of the runner, with real resources and injected faults.
-#![allow(clippy::unwrap_used)] // all of it is test code
+#![allow(clippy::unwrap_used)] // the helpers are test code too
 
 mod agent;
 mod bad_input;

@@ -1,11 +1,11 @@
-//! Planned moves between single machines, and the moves that a failure causes.
+//! Tests planned moves between single-machine sites, and the handovers that a failure causes.
 
 use serde_json::json;
 
 use crate::agent::cluster::{AgentCluster, SITES, has_prerequisites};
 use crate::agent::requests::{
-    expect_reply, fetch_ticket, grant_request, is_formed, move_request, start_cluster, str_field,
-    wait_for_status,
+    expect_reply, fetch_ticket, grant_request, is_cluster_formed, move_request, start_cluster,
+    str_field, wait_for_status,
 };
 use crate::bad_input::{cluster_dir_from_config, write_script};
 
@@ -31,7 +31,7 @@ fn start_cluster_held_by_paris(
     for site in SITES {
         cluster.start_agent(site);
     }
-    wait_for_status(&cluster, "paris", "the cluster", is_formed);
+    wait_for_status(&cluster, "paris", "the cluster", is_cluster_formed);
     expect_reply(&cluster, "paris", &grant_request("paris", 20_000), "done");
     cluster
 }
@@ -80,7 +80,8 @@ fn a_move_to_an_unfit_site_needs_force_or_a_repair() {
     assert!(str_field(&refused, "error").contains("rome could not run it"), "{refused}");
     assert!(fetch_ticket(&cluster, paris)["term"] == term && cluster.resource_runs_at(paris));
 
-    // The report of the fault outlasts the repair for a moment.
+    // The ledger still shows rome's fault for a moment after the repair. The move must wait for the
+    // newer report instead of failing.
     replace_agent(rome, "Absent", "Dummy");
     let term = expect_reply(&cluster, paris, &move_request(rome), "done")["term"].as_u64();
 
@@ -124,7 +125,8 @@ fn failed_stop_forces_handover_only_if_guard_resets_machine() {
     if !has_prerequisites() {
         return;
     }
-    // The service has ended, but its stop fails, so nothing proves that.
+    // Once the file `fault` exists, the service ends and every action fails, so no stop can be
+    // confirmed.
     let prelude = "[ -e fault ] && { rm -f paris.state; exit 1; }";
     let resetting = start_cluster_held_by_paris(prelude, |text| with_fast_monitor(&text));
     // With the last resort `kill`, nothing is certain to end the uncontained resource.

@@ -12,7 +12,8 @@ use crate::agent::requests::{
 const ACCEPT_ALL_UNCONTAINED: &str = r#"accept-uncontained = ["*"]"#;
 const ACCEPT_NO_UNCONTAINED: &str = "accept-uncontained = []";
 
-/// Replaces the last resort `record`, which counts as a reset.
+/// The fixture's default last resort, `record`, counts as a machine reset and would protect
+/// uncontained resources. `kill` does not.
 fn with_kill_last_resort(file: &str) -> String {
     let (before, rest) = file.split_once("\"record:").unwrap();
     format!("{before}\"kill\"{}", rest.split_once('"').unwrap().1)

@@ -1,4 +1,5 @@
-//! A reload has the effect of a restart, or names the key that it cannot apply.
+//! Tests that a reload either has the same effect as a restart, or fails and names the key that it
+//! cannot apply.
 
 use std::cell::RefCell;
 
@@ -7,14 +8,15 @@ use tierce_config::Config;
 
 use crate::agent::cluster::{AgentCluster, SITES, has_prerequisites};
 use crate::agent::requests::{
-    expect_reply, grant_request, is_formed, move_request, revoke_request, start_cluster, str_field,
-    wait_for_status,
+    expect_reply, grant_request, is_cluster_formed, move_request, revoke_request, start_cluster,
+    str_field, wait_for_status,
 };
 
 const AUTO_MODE_LINE: &str = "mode = \"auto\"";
 const FREEZE_POLICY_LINE: &str = "loss-policy = \"freeze\"";
 
-/// A new value for each key of the file. Changes that a reload accepts stay in the file.
+/// A new value for each top-level key of agent.toml. The changes that a reload accepts accumulate
+/// during the test.
 const TOP_LEVEL_CHANGES: &[&str] = &[
     "tenant = 'other'",
     "site = 'rome'",
@@ -92,7 +94,7 @@ fn reload_matches_restart_or_error_names_the_key() {
         table.as_table_mut().unwrap().extend(toml::from_str::<toml::Table>(change).unwrap());
         std::fs::write(&path, toml::to_string(&file).unwrap()).unwrap();
         let (key, _) = change.split_once(' ').unwrap();
-        let reply = reload(&cluster, paris);
+        let reply = reload_after_probes(&cluster, paris);
         if reply["reply"] == "error" {
             println!("{change}: {}", reply["error"]);
             if !str_field(&reply, "error").contains(key) {
@@ -112,9 +114,11 @@ fn reload_matches_restart_or_error_names_the_key() {
     assert!(ignored.is_empty(), "a reload neither applies nor names {ignored:?}");
 }
 
-/// The runner's fingerprint, the digest of the shared keys, and the number of alerts at paris.
+/// Returns what identifies the settings in force at paris: the runner's fingerprint, the
+/// configuration digest and the number of alert hooks.
 fn fetch_active_settings(cluster: &AgentCluster) -> (String, Value, usize) {
-    // A status needs a response from the runner, so the runner has logged its settings by then.
+    // The status request waits for the runner, so afterwards the runner's fingerprint is in the
+    // log.
     let status = wait_for_status(cluster, "paris", "an answer", |s| s["reply"] == "status");
     let log = cluster.read_log("paris");
     let fingerprint = log.rsplit_once("fingerprint ").expect("a fingerprint").1[..16].to_owned();
@@ -123,7 +127,7 @@ fn fetch_active_settings(cluster: &AgentCluster) -> (String, Value, usize) {
 }
 
 /// Reloads, and tries again while the first probes of a new agent are under way.
-fn reload(cluster: &AgentCluster, site: &str) -> Value {
+fn reload_after_probes(cluster: &AgentCluster, site: &str) -> Value {
     let reply = RefCell::new(Value::Null);
     wait_for_status(cluster, site, "the end of the probes", |_| {
         reply.replace(cluster.request(site, &json!({"ask": "reload"})));
@@ -144,12 +148,12 @@ fn the_guard_stops_a_ticket_that_a_reload_has_changed_from_freeze_to_stop() {
     expect_reply(&cluster, paris, &grant_request(paris, 20_000), "done");
     for site in SITES {
         cluster.replace_in_config(site, FREEZE_POLICY_LINE, AUTO_MODE_LINE);
-        let refused = reload(&cluster, site);
+        let refused = reload_after_probes(&cluster, site);
         assert!(str_field(&refused, "error").contains("loss-policy"), "{refused}");
     }
     expect_reply(&cluster, paris, &revoke_request(), "done");
     for site in SITES {
-        assert_eq!(reload(&cluster, site)["reply"], "done");
+        assert_eq!(reload_after_probes(&cluster, site)["reply"], "done");
         wait_for_status(&cluster, rome, "the new policy", |s| {
             s["tickets"][0]["policy"]["mode"] == "auto"
         });
@@ -173,7 +177,7 @@ fn site_starts_nothing_while_its_freeze_policy_differs_from_ledger() {
     cluster.replace_in_config(rome, manual, FREEZE_POLICY_LINE);
     cluster.start_agent(rome);
     wait_for_status(&cluster, rome, "rome is back", |s| {
-        is_formed(s) && s["tickets"][0]["sites"][rome] == ""
+        is_cluster_formed(s) && s["tickets"][0]["sites"][rome] == ""
     });
     let refused = expect_reply(&cluster, rome, &grant_request(rome, 20_000), "error");
     assert!(
@@ -182,7 +186,7 @@ fn site_starts_nothing_while_its_freeze_policy_differs_from_ledger() {
     );
 
     cluster.replace_in_config(rome, FREEZE_POLICY_LINE, manual);
-    assert_eq!(reload(&cluster, rome)["reply"], "done");
+    assert_eq!(reload_after_probes(&cluster, rome)["reply"], "done");
     wait_for_status(&cluster, rome, "the start", |_| cluster.resource_runs_at(rome));
     expect_reply(&cluster, rome, &move_request(paris), "done");
 }

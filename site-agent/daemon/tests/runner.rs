@@ -1,7 +1,8 @@
 //! Tests the runner with the distribution's resource agents, a real guard and real processes.
 //!
-//! The fixture's lease times are T = 3 s, W = 300 ms and B = 1 s. Each test acts as the holder: it
-//! sends commands and renewals, and checks which resources run.
+//! In the fixture, a promise lasts 3 s, the watchdog timeout is 300 ms and the stop budget is 1 s.
+//! Each test plays the ticket's holder: it sends commands and lease renewals to the runner, and
+//! checks which resources run.
 
 pub(crate) mod rig;
 mod stops;
@@ -22,8 +23,9 @@ fn running_resources(fixture: &RunnerFixture) -> Vec<&'static str> {
     RESOURCE_IDS.into_iter().filter(|n| fixture.path(&format!("{n}.state")).exists()).collect()
 }
 
-/// Runs the ticket under term 7. Dropping the returned runtime simulates a killed agent.
-fn start_holding_agent(fixture: &RunnerFixture) -> tokio::runtime::Runtime {
+/// Starts a runner and has it run the ticket `web` under term 7. Dropping the returned runtime ends
+/// the runner's tasks, which simulates a killed agent.
+fn start_agent_holding_web_ticket(fixture: &RunnerFixture) -> tokio::runtime::Runtime {
     let agent = build_runtime();
     agent.block_on(async {
         let mut site = fixture.start_runner();
@@ -59,7 +61,7 @@ fn guarded_resources_start_in_order_and_stop_in_reverse() {
         assert_eq!(site.resource_history()[3..], ["c: stopped", "b: stopped", "a: stopped"]);
         site.runner.shutdown().await;
     });
-    // A guard without armed tickets exits with the agent.
+    // The guard exits together with the agent, because it has no ticket left to watch.
     build_runtime().block_on(wait_for_async("the guard's end", WAIT_TIMEOUT, async || {
         fixture.read_guard_events().contains("end guarded=0")
     }));
@@ -80,7 +82,7 @@ fn guard_stops_resources_of_killed_agent_before_deadline() {
         deadline
     });
     assert_eq!(running_resources(&fixture), ["a", "b"]);
-    drop(first_agent); // every task and socket of the agent is gone
+    drop(first_agent); // Simulates a kill: ends all tasks and closes all sockets of the agent.
     build_runtime().block_on(wait_for_async("the guard's stop", WAIT_TIMEOUT, async || {
         running_resources(&fixture).is_empty()
     }));
@@ -98,7 +100,7 @@ fn guard_stops_resources_of_killed_agent_before_deadline() {
 fn guard_stops_resources_despite_broken_config_file() {
     let fixture = RunnerFixture::new("record", &dummy_ticket_toml(&["a", "b"]));
     let valid_config = fixture.read_file("agent.toml");
-    let first_agent = start_holding_agent(&fixture);
+    let first_agent = start_agent_holding_web_ticket(&fixture);
     std::fs::write(fixture.path("agent.toml"), "site = \"").unwrap();
     drop(first_agent);
     build_runtime().block_on(wait_for_async("the guard's stop", WAIT_TIMEOUT, async || {
@@ -110,9 +112,9 @@ fn guard_stops_resources_despite_broken_config_file() {
 #[test]
 fn restarted_agent_stops_resources_removed_from_config() {
     let fixture = RunnerFixture::new("record", &dummy_ticket_toml(&["a", "b"]));
-    let first_agent = start_holding_agent(&fixture);
+    let first_agent = start_agent_holding_web_ticket(&fixture);
     drop(first_agent);
-    fixture.write_config(&dummy_ticket_toml(&["b", "c"])); // as if a had been renamed to c
+    fixture.write_config(&dummy_ticket_toml(&["b", "c"])); // As if `a` had been renamed to `c`.
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
         site.spawn_lease_renewal();
@@ -136,7 +138,9 @@ fn failed_stop_is_reported_and_triggers_last_resort() {
         site.start_ticket(7);
         site.wait_until_started(7).await;
         site.renew_lease();
-        tokio::time::sleep(Duration::from_millis(1_600)).await; // D − W − B
+        // Wait until only the stop budget and the watchdog timeout remain of the lease, which is
+        // when a holder would order the stop.
+        tokio::time::sleep(Duration::from_millis(1_600)).await;
         site.stop_ticket(7, StopReason::LeaseEnding);
         let failed =
             |e: &RunnerEvent| matches!(e, RunnerEvent::StopFailed { ticket: WEB_TICKET, .. });
@@ -195,7 +199,7 @@ fn restarted_agent_renews_only_tickets_with_run_command() {
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
         site.spawn_lease_renewal();
-        site.start_ticket(7); // the same term, as after a session that was taken over
+        site.start_ticket(7); // Only `web` is resumed, under its old term. `db` gets no command.
         site.wait_until_started(7).await;
         wait_for_async("the guard's stop of db", WAIT_TIMEOUT, async || {
             fixture.read_guard_events().contains("stop ticket=5 term=8")
@@ -217,7 +221,8 @@ fn last_resort_kill_terminates_daemon_after_failed_stop() {
     let ticket = "[[ticket]]\nname = \"web\"\n[[ticket.resource]]\nid = \"daemon\"\n\
                   agent = \"lsb:daemon\"\nmonitor-interval = \"0s\"\n";
     let mut fixture = RunnerFixture::new("kill", ticket);
-    // As with nginx, the daemon's environment does not show its ticket.
+    // `env -i` clears the daemon's environment, as nginx does. The guard therefore cannot find the
+    // process by the ticket's environment variables.
     let body = "case $1 in start) env -i setsid sleep 1000 </dev/null >/dev/null 2>&1 & \
                 echo $! >DIR/pid;; stop) exit 1;; \
                 status) kill -0 $(cat DIR/pid 2>/dev/null) 2>/dev/null || exit 3;; esac";
@@ -241,7 +246,7 @@ fn last_resort_kill_terminates_daemon_after_failed_stop() {
     assert!(alive(), "the daemon runs");
     drop(first_agent);
     build_runtime().block_on(wait_for_async("the daemon's end", WAIT_TIMEOUT, async || !alive()));
-    // The guard writes its record after the kill.
+    // The guard logs the kill only after carrying it out, so the event may not be there yet.
     let recorded = || fixture.read_guard_events().contains("killed ticket=4 groups=");
     build_runtime()
         .block_on(wait_for_async("the guard's record", WAIT_TIMEOUT, async || recorded()));
@@ -250,7 +255,7 @@ fn last_resort_kill_terminates_daemon_after_failed_stop() {
 #[test]
 fn restarted_agent_adopts_resources_or_stops_them_after_grace() {
     let fixture = RunnerFixture::new("record", &dummy_ticket_toml(&["a", "b"]));
-    let first_agent = start_holding_agent(&fixture);
+    let first_agent = start_agent_holding_web_ticket(&fixture);
     drop(first_agent);
     let state_mtime = || std::fs::metadata(fixture.path("a.state")).unwrap().modified().unwrap();
     let before = state_mtime();
@@ -527,8 +532,9 @@ fn local_freeze_policy_obeys_stop_and_fence_policy_needs_guard() {
         site.wait_until_started(7).await;
         let run = site.wait_for_ticket_view("running", |r| r.phase == RunPhase::Running).await;
         assert!(run.protection_lines[0].starts_with("FREEZE"), "{run:?}");
-        // The holder sends this command only if the ledger's policy is not `freeze`, so another
-        // site may start.
+        // The runner must obey this stop although its own config says `freeze`. The holder sends it
+        // only if the policy in the ledger is not `freeze`, and then another site may start the
+        // service.
         site.stop_ticket(7, StopReason::LeaseEnding);
         site.wait_until_stopped(7).await;
         assert_eq!(running_resources(&fixture), [""; 0]);
@@ -548,7 +554,7 @@ fn local_freeze_policy_obeys_stop_and_fence_policy_needs_guard() {
 }
 
 #[test]
-fn many_bare_tickets_start_cheaply_and_liveness_continues() {
+fn many_tickets_without_resources_start_cheaply_and_runner_stays_responsive() {
     const TICKET_COUNT: u32 = 10_000;
     let rss = || {
         let text = std::fs::read_to_string("/proc/self/status").unwrap();
@@ -579,8 +585,8 @@ fn many_bare_tickets_start_cheaply_and_liveness_continues() {
         let started = |e: &&RunnerEvent| matches!(e, RunnerEvent::Started { .. });
         assert_eq!(site.received_events.iter().filter(started).count(), TICKET_COUNT as usize);
         assert_eq!(site.runner.view().await.bare_ticket_count, TICKET_COUNT);
-        // R15 requires a liveness event at least every renewal period (200 ms), so ten in two
-        // seconds.
+        // A site renews its lease only while its runner responds (R15). So `Alive` must arrive at
+        // least once per renewal interval of 200 ms, which makes ten in two seconds.
         let (mut alive, started_at) = (0, Instant::now());
         while started_at.elapsed() < Duration::from_secs(2) {
             site.wait_for_event("life", |e| matches!(e, RunnerEvent::Alive)).await;
@@ -593,14 +599,15 @@ fn many_bare_tickets_start_cheaply_and_liveness_continues() {
 #[test]
 fn an_unreadable_start_record_keeps_the_guard_from_confirming_a_stop() {
     let fixture = RunnerFixture::new("off", &dummy_ticket_toml(&["a", "b"]));
-    drop(start_holding_agent(&fixture));
+    drop(start_agent_holding_web_ticket(&fixture));
     let state = tierce_agent::runner::executor_settings(&fixture.load_config()).agent_state_dir;
     let record = state.join("tierce-records/paris/b");
     let intact = std::fs::read(&record).unwrap();
     let stop = || {
         build_runtime().block_on(tierce_agent::runner::stop_ticket(&fixture.load_config(), "web"))
     };
-    // Only the record knows b after its removal from the file, or after a change of its parameters.
+    // Once `b` is removed from the config, or its parameters are changed, only its start record
+    // says how to stop the running instance.
     for tickets in
         [dummy_ticket_toml(&["a"]), dummy_ticket_toml(&["a", "b"]).replace("b.state", "c.state")]
     {

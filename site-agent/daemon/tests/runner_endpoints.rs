@@ -46,7 +46,8 @@ fn address_follows_ticket_and_expires_when_agent_is_frozen() {
         return;
     }
     enter_network_namespace();
-    let fixture = RunnerFixture::new("off", ADDRESS_TICKET_TOML); // Only the kernel enforces the lease.
+    // The guard is off, so only the kernel enforces the lease while the agent is frozen.
+    let fixture = RunnerFixture::new("off", ADDRESS_TICKET_TOML);
     build_runtime().block_on(async {
         let mut site = fixture.start_runner();
         site.start_ticket(7);
@@ -115,7 +116,8 @@ fn renewals_keep_address_up_and_guard_removes_it_after_agent_exit() {
     assert_eq!(fixture.read_file("record"), "");
 }
 
-/// Something else, such as a resource, may manage the address afterwards.
+/// A leftover gate would keep blocking the address, which a resource or another program may now
+/// manage.
 #[test]
 fn address_removed_from_config_is_no_longer_gated() {
     if !has_root() {
@@ -180,8 +182,10 @@ fn drop_net_admin() {
         version: u32,
         pid: i32,
     }
-    let mut header = CapabilityHeader { version: 0x2008_0522, pid: 0 }; // _LINUX_CAPABILITY_VERSION_3
-    let mut sets = [[0u32; 3]; 2]; // effective, permitted, inheritable, twice 32 bits
+    // The version is the kernel's `_LINUX_CAPABILITY_VERSION_3`.
+    let mut header = CapabilityHeader { version: 0x2008_0522, pid: 0 };
+    // The effective, permitted and inheritable masks, for capabilities 0 to 31 and 32 to 63.
+    let mut sets = [[0u32; 3]; 2];
     // SAFETY: header and sets have the layout of version 3 and live through both calls.
     unsafe {
         assert_eq!(libc::syscall(libc::SYS_capget, &raw mut header, sets.as_mut_ptr()), 0);
@@ -219,12 +223,12 @@ fn dns_and_bgp_ticket_toml(dns: SocketAddr, bgp: SocketAddr) -> String {
 fn route_and_dns_follow_ticket_and_stale_term_fails_start() {
     build_runtime().block_on(async {
         let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
-        let authority =
+        let name_server =
             EmbeddedNameServer::bind(any_port, &dns_name("demo.test."), &[]).await.unwrap();
         let config = CollectorConfig::loopback(Asn(65_000), Duration::from_secs(9));
         let collector = Collector::bind(config).await.unwrap().spawn();
-        let server = authority.local_addr();
-        tokio::spawn(authority.serve(std::future::pending()));
+        let server = name_server.local_addr();
+        tokio::spawn(name_server.serve(std::future::pending()));
         let fixture =
             RunnerFixture::new("off", &dns_and_bgp_ticket_toml(server, collector.local_addr()));
         let prefix: IpNet = "192.0.2.10/32".parse().unwrap();
@@ -289,9 +293,9 @@ fn unreachable_dns_server_does_not_block_start_and_is_retried() {
             })
             .await;
         assert_eq!(run.phase, RunPhase::Running);
-        let authority =
+        let name_server =
             EmbeddedNameServer::bind(server, &dns_name("demo.test."), &[]).await.unwrap();
-        tokio::spawn(authority.serve(std::future::pending()));
+        tokio::spawn(name_server.serve(std::future::pending()));
         site.wait_for_ticket_view("DNS recovery", |r| {
             !r.protection_lines.iter().any(|l| l.starts_with("no L4"))
         })
@@ -322,8 +326,9 @@ fn emptied_dns_key_file_is_reported_and_reread() {
             .await;
         std::fs::write(&file, TSIG_KEY).unwrap();
         let key = tierce_dns::TsigKey::parse(TSIG_KEY).unwrap();
-        let authority = EmbeddedNameServer::bind_with_tsig(server, &zone, &[], key).await.unwrap();
-        tokio::spawn(authority.serve(std::future::pending()));
+        let name_server =
+            EmbeddedNameServer::bind_with_tsig(server, &zone, &[], key).await.unwrap();
+        tokio::spawn(name_server.serve(std::future::pending()));
         site.wait_for_ticket_view("the update", |r| r.dns_error.is_none()).await;
     });
 }

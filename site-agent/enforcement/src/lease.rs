@@ -1,4 +1,4 @@
-//! A ticket's lease on one machine. All instants are durations since its boot.
+//! A ticket's lease on one machine. All instants are durations since the machine booted.
 
 use std::time::Duration;
 
@@ -8,12 +8,14 @@ use crate::mutants::{Bug, is_active};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lease {
     pub term: u64,
-    /// D − W − B: resources are stopped from this time on, and none may start.
+    /// Resources are stopped from this time on, and none may start. Equals the lease deadline minus
+    /// the watchdog margin and the stop budget (D − W − B).
     pub stop_at: Duration,
-    /// D − W: the egress rule drops all packets from this time on.
+    /// The egress rule drops the resources' outgoing packets from this time on. Equals the lease
+    /// deadline minus the watchdog margin (D − W).
     pub egress_cutoff_at: Duration,
-    /// The ticket also covers something outside the registry, such as a store or the root file
-    /// system. Empty cgroups then do not prove its stop.
+    /// Set if the ticket also covers something that is not in the containment registry, such as a
+    /// data store or the root file system. Empty cgroups then do not prove that everything stopped.
     pub has_unenrolled_dependents: bool,
 }
 
@@ -28,8 +30,8 @@ impl Lease {
         cgroup_kill_time(self.stop_at, self.egress_cutoff_at)
     }
 
-    /// Returns `true` if stopping all registry members stops everything that runs under `term`
-    /// (C3).
+    /// Returns `true` if the containment registry lists everything that runs under `term`, so that
+    /// stopping the registry's members stops the whole ticket (rule C3).
     pub fn covers_only_members(&self, term: u64) -> bool {
         self.term == term && !self.has_unenrolled_dependents && !is_active(Bug::ResetDespiteProof)
     }

@@ -10,16 +10,18 @@ pub const UNIT_STOP_MARGIN: Duration = Duration::from_secs(10);
 pub const MAX_UNIT_STOP_TIMEOUT: Duration = Duration::from_hours(1);
 /// A running resource's restart count is reset this long after its last failure.
 pub const FAILURE_EXPIRY: Duration = Duration::from_mins(10);
-/// An older probe is repeated before a start.
+/// A resource that was last seen stopped longer ago than this is probed again before its start.
 pub const MAX_PROBE_AGE: Duration = Duration::from_secs(10);
 /// A standby probes at the resource's monitor interval, but never more often than this.
 pub const MIN_STANDBY_PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// Applies until the last resort is due.
+/// The delay before a failed stop is retried, until `OVERDUE_STOP_RETRY_INTERVAL` takes over.
 pub const STOP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Applies once the last resort is due, for as long as the stop keeps failing.
+/// The slower retry interval for a stop that keeps failing after the guard's last resort is due. A
+/// planned stop switches to this interval once the stop has lasted this long.
 pub const OVERDUE_STOP_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// A late retry's timeout equals the time that the stop has taken so far, up to this limit.
+/// When a planned or overdue stop is retried, its timeout grows to the time spent stopping so far.
+/// This constant caps that growth.
 pub const MAX_STOP_RETRY_TIMEOUT: Duration = Duration::from_mins(10);
-/// Applies even if less budget remains, because a shorter timeout would only abort the stop
-/// halfway.
+/// An urgent stop action gets this much time even if less of the stop budget remains, because a
+/// shorter timeout would only abort the action halfway.
 pub const MIN_STOP_TIMEOUT: Duration = Duration::from_millis(50);

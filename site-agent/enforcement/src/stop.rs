@@ -1,4 +1,5 @@
-//! The escalation of one resource's stop (C4), and the evidence that proves a stop (C3).
+//! Decides how one resource's stop escalates to a kill, and what evidence proves a stop (rules C4
+//! and C3 in docs/safety.md).
 
 use crate::mutants::{Bug, is_active};
 
@@ -6,13 +7,15 @@ use crate::mutants::{Bug, is_active};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopAttemptResult {
     Succeeded,
-    /// The action succeeded, but an unfinished start may have taken effect after its check.
+    /// The stop action succeeded, but an interrupted start was still running, and may have taken
+    /// effect afterwards.
     RacedWithStart,
     /// Includes timeouts.
     Failed,
     /// The caller no longer wants the stop.
     Cancelled,
-    /// The kill time came before the action finished; see `is_preempted_by_kill`.
+    /// The lease required the cgroup to be killed before the action finished; see
+    /// `is_preempted_by_kill`.
     PreemptedByKill,
 }
 
@@ -44,9 +47,10 @@ impl StopAttemptResult {
             {
                 StopEscalation::Kill
             }
-            // A kill would prove nothing, and the lease leaves time for another attempt.
+            // Killing an uncontained resource would not prove its stop, and the lease still leaves
+            // time for another attempt. A cancelled stop needs no further step.
             Self::Failed | Self::Cancelled => StopEscalation::ReturnResult,
-            // With its daemon gone, the action can finish at once.
+            // Once the resource's daemon is killed, a second stop action can finish at once.
             Self::PreemptedByKill => StopEscalation::KillAndRepeat,
         }
     }
@@ -68,14 +72,16 @@ impl CgroupState {
     }
 }
 
-/// Returns whether a stop action is abandoned at the kill time. An uncontained mount has no process
-/// to kill, and an uncontained unit's stop commands would die with its cgroup, so both continue.
+/// Returns whether a running stop action is abandoned when the lease requires the cgroup kill.
+///
+/// The action continues for two kinds of uncontained resource: one without processes, such as a
+/// mount, and a systemd unit, whose stop commands would die with its cgroup.
 pub fn is_preempted_by_kill(cgroup: CgroupState, is_unit: bool) -> bool {
     cgroup.is_contained || (!is_unit && cgroup.is_populated == Some(true))
 }
 
-/// A probe's "not running" is trusted only if no stop has started without succeeding. `None` means
-/// that this is unknown.
+/// A probe's "not running" is not trusted while a stop is pending, which means begun but not yet
+/// successful. Pass `None` if it is unknown whether a stop is pending.
 pub fn is_probe_trustworthy(has_pending_stop: Option<bool>) -> bool {
     has_pending_stop == Some(false) || is_active(Bug::ProbeProvesStop)
 }

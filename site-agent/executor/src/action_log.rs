@@ -5,13 +5,12 @@
 pub struct ActionLogEntry<'a> {
     /// The OCF name of the action, such as `start`.
     pub action: &'a str,
-    /// The id in the configuration.
+    /// The resource's id in the configuration.
     pub resource: &'a str,
     /// The machine that ran the action.
     pub node: &'a str,
     /// `None` in a cluster, where a resource can depend on any number of tickets.
     pub ticket: Option<&'a str>,
-    /// How long the action ran.
     pub duration_ms: u64,
 }
 

@@ -1,9 +1,10 @@
 //! Updates the record of a resource around each of its actions.
 //!
 //! If a resource never ran here, "not installed" is as good as "not running". If it did run, "not
-//! installed" only means that its state is unknown. A mount, an address or a daemon outlives the
-//! program that created it. So a record is active from just before the start, or from when the
-//! resource is first seen running, until it is seen stopped. Under a ticket, it stays until a stop.
+//! installed" only means that its state is unknown, because a mount, an address or a daemon
+//! outlives the program that created it. So a record is active from just before the start, or from
+//! when the resource is first seen running, until the resource is seen stopped. The record of a
+//! resource under a ticket is kept, even if inactive, until a stop succeeds.
 //!
 //! The record has the agent and the parameters of the start, and a stop uses these. By then the
 //! configuration may have other parameters, or may lack the resource. With other parameters, the
@@ -25,7 +26,8 @@ pub(crate) struct ActionRecorder {
     /// An unreadable record also counts as active.
     pub(crate) was_active: bool,
     active_record: Option<ResourceRecord>,
-    /// Without the parameters of the start, no action can show that the resource has stopped.
+    /// Set if the record is unreadable. The parameters of the start are then unknown, so no action
+    /// can prove that the resource has stopped.
     read_error: Option<UnreadableRecord>,
 }
 
@@ -181,7 +183,8 @@ impl ActionRecorder {
     }
 
     fn mark_active(&self, spec: &ResourceSpec, context: &ActionContext) {
-        // A new record would hide that the resource may run under tickets.
+        // Do not replace an unreadable record by one without tickets. The resource may run under
+        // tickets, and the new record would hide that.
         if self.read_error.is_some() && context.tickets.is_empty() {
             return;
         }
@@ -193,8 +196,8 @@ impl ActionRecorder {
     fn try_mark_active(&self, spec: &ResourceSpec, context: &ActionContext) -> io::Result<()> {
         let mut new = ResourceRecord::new(spec, context.tickets.clone());
         self.records.update(&spec.id, false, |old| {
-            // Keep the tickets, sequence and timeout that a cluster has recorded, which the action
-            // lacks.
+            // Keep the tickets, start sequence and stop timeout that the cluster has recorded,
+            // because the action's context does not carry all of them.
             if let Some(old) = old.filter(|old| new.tickets.iter().all(|t| old.has_ticket(t))) {
                 (new.tickets, new.start_sequence) = (old.tickets, old.start_sequence);
                 new.stop_timeout = old.stop_timeout;

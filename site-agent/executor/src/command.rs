@@ -28,8 +28,8 @@ pub(crate) const LEASE_EXPIRED_ERRNO: i32 = libc::ETIME;
 
 pub(crate) type ExitCodeMapper = fn(i32) -> Status;
 
-/// Returns a final outcome instead if the action is unsupported or the network namespace cannot be
-/// opened.
+/// Fails with the action's final outcome if the action is unsupported or the network namespace
+/// cannot be opened.
 pub(crate) fn build_action_command(
     settings: &Settings,
     spec: &ResourceSpec,
@@ -63,8 +63,9 @@ pub(crate) fn build_action_command(
     Ok((command, map_exit_code))
 }
 
-/// The child checks the leases (C6), because this process can freeze at any time before the fork.
-/// By then the child has its cgroup or its tag, so a later stop finds it.
+/// The lease check (rule C6) runs in the child, because this process could freeze between a check
+/// of its own and the fork. The child already has its cgroup or process tag when it checks, so a
+/// later stop finds the child.
 fn check_leases_before_exec(command: &mut Command, registry: Registry, tickets: &[String]) {
     let mut tickets: Vec<_> = tickets.iter().map(|name| registry.ticket_dir(name)).collect();
     tickets.retain(|ticket| ticket.read_lease().is_some() || GuardRegistration::exists(*ticket));
@@ -114,7 +115,8 @@ fn build_init_script_command(
     Ok((command, map_exit_code))
 }
 
-/// Some agents run parts of themselves with this shell, and need more than POSIX `sh` offers.
+/// The value for `SHELL`. Some resource agents run parts of themselves with `$SHELL`, and need more
+/// than POSIX `sh` offers.
 fn preferred_shell() -> &'static str {
     if Path::new("/bin/bash").exists() { "/bin/bash" } else { "/bin/sh" }
 }
@@ -167,8 +169,8 @@ pub(crate) fn reset_process_attributes(command: &mut Command, action: Action) {
         command.pre_exec(move || {
             umask(Mode::S_IWGRP | Mode::S_IWOTH);
             if action.may_leave_daemon() {
-                // These calls only fail if an unprivileged process would gain priority or
-                // protection.
+                // Errors are ignored: these calls only fail if they would give an unprivileged
+                // process more priority or OOM protection.
                 libc::setpriority(libc::PRIO_PROCESS, 0, 0);
                 let score = open(c"/proc/self/oom_score_adj", OFlag::O_WRONLY, Mode::empty());
                 let _ = score.and_then(|score| write(score, b"0"));

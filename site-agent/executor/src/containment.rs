@@ -26,8 +26,8 @@ impl Containment {
         matches!(self, Self::Declared | Self::Assumed)
     }
 
-    /// Under an automatic ticket, such a resource needs a reset, fencing or the operator's
-    /// acceptance.
+    /// Returns `true` if the resource may run under a ticket with automatic takeover only given a
+    /// safeguard: a machine reset, fencing, or the operator's acceptance of the risk.
     pub fn needs_safeguard(self) -> bool {
         matches!(self, Self::Uncontained(_))
     }
@@ -38,7 +38,8 @@ impl Containment {
 pub enum UncontainedReason {
     /// The configuration has `contained = false`.
     Declared,
-    /// Tierce cannot know what an OCF agent or an init script does.
+    /// The resource is an OCF agent or init script without a `contained` setting. Tierce cannot
+    /// know what such a script does.
     Undeclared,
     /// The machine has no usable cgroup v2, or Tierce is not root.
     NoCgroups,
@@ -76,13 +77,14 @@ pub enum CgroupEscape {
     Address,
 }
 
-/// Facts about a resource on one machine. The default describes a script without any obstacle.
+/// What this machine has observed about a resource's containment. The default describes a script
+/// with no evidence against it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainmentObservation {
     /// Makes the resource uncontained, even if the operator has declared otherwise.
     pub obstacle: Option<UncontainedReason>,
     pub is_unit: bool,
-    /// Refutes the assumption that a unit is contained. A declaration overrides this evidence.
+    /// Refutes the assumption that a unit is contained. `contained = true` overrides this evidence.
     pub escape: Option<CgroupEscape>,
 }
 

@@ -80,19 +80,20 @@ impl<'a> EmergencyStop<'a> {
         Self { executor, deadline, probe_budget: None, env, targets: Vec::new(), bad_records }
     }
 
-    /// For monitors that may call the frozen manager. All probes then share `budget`, and one that
-    /// fails or times out leaves a successful stop valid.
+    /// Limits all probes together to `budget`. Use this if monitors may call the frozen resource
+    /// manager and hang. A probe that fails or times out then does not refute a successful stop.
     pub fn with_probe_budget(self, budget: Duration) -> Self {
         Self { probe_budget: Some(budget), ..self }
     }
 
-    /// Makes one attempt. Each action uses the record's `stop_timeout`.
+    /// Tries once to stop the resource, with the record's `stop_timeout`. `confirm` retries it.
     pub async fn stop(&mut self, record: ResourceRecord) {
         self.stop_all(vec![record], self.deadline).await;
     }
 
-    /// Makes one attempt per resource, in order. Units wait for their predecessors only until
-    /// `ordered_until`, and idle units not at all, so one slow stop does not starve the others.
+    /// Tries once to stop each resource, in order. So that one slow stop does not starve the
+    /// others, an active systemd unit waits for earlier stops only until `ordered_until`, and an
+    /// inactive unit does not wait at all.
     pub async fn stop_all(&mut self, records: Vec<ResourceRecord>, ordered_until: Instant) {
         let mut targets = Vec::new();
         for record in records {
@@ -116,12 +117,14 @@ impl<'a> EmergencyStop<'a> {
                 } else if is_active {
                     let _ = timeout_at(ordered_until, predecessors).await;
                 }
-                // With Pacemaker, every startable resource has a record. Even an idle unit needs
-                // its stop, which revokes its permit.
+                // With Pacemaker, resources that never started have records too, so an inactive
+                // script is probed first. An inactive unit always needs its stop, which revokes its
+                // start permit.
                 let may_be_idle =
                     this.executor.settings().is_pacemaker_managed && !is_active && !is_unit;
                 let progress = if may_be_idle && this.probe_stopped(&target).await.is_ok() {
-                    StopProgress::AwaitsProbe // Pacemaker may not have lost its permission yet
+                    // Probe again later, because Pacemaker may still be able to start the script.
+                    StopProgress::AwaitsProbe
                 } else {
                     this.attempt_stop(&target).await
                 };
@@ -147,8 +150,8 @@ impl<'a> EmergencyStop<'a> {
                     *progress = self.attempt_stop(target).await;
                 }
             }
-            // With Pacemaker, many idle scripts have records, and sequential probes would exceed
-            // the budget.
+            // With Pacemaker, probe in parallel: many idle scripts have records, and sequential
+            // probes would exceed the budget.
             let batch_size =
                 if self.executor.settings().is_pacemaker_managed { usize::MAX } else { 1 };
             for batch in targets.chunks_mut(batch_size) {
@@ -186,14 +189,16 @@ impl<'a> EmergencyStop<'a> {
                 "resource not stopped in time; running an emergency stop"
             );
         }
-        // Many agents fail to demote an instance that is not promoted. Pacemaker stops it, too.
+        // Many agents fail to demote an instance that is not promoted. So a failed demotion falls
+        // through to a stop, as it does in Pacemaker.
         if self.should_demote(target) && self.run_action(spec, Action::Demote).await.is_ok() {
             return StopProgress::AwaitsProbe;
         }
         let outcome = self.run_action(spec, Action::Stop).await;
         match outcome.status {
             Status::Ok if outcome.stopped_by_kill => StopProgress::Proven,
-            // The stop has already checked the units' states and revoked their permit.
+            // No probe is needed, because the stop has checked the unit's state and revoked its
+            // permit.
             Status::Ok
                 if self.executor.settings().is_pacemaker_managed
                     && self.executor.is_systemd_unit(record) =>
@@ -208,15 +213,15 @@ impl<'a> EmergencyStop<'a> {
         }
     }
 
-    /// A demotion calls the cluster manager, so it only works if that manager is not the frozen
-    /// process.
+    /// Demotes only under Pacemaker. A demotion calls the cluster manager, and Tierce's own manager
+    /// is the very process that is dead or frozen.
     fn should_demote(&self, target: &StopTarget) -> bool {
         target.record.promoted && self.executor.settings().is_pacemaker_managed
     }
 
     async fn verify_stopped(&self, target: &StopTarget) -> StopProgress {
         let Err(failure) = self.probe_stopped(target).await else { return StopProgress::Proven };
-        // The stop has removed the record, and the next attempt needs it.
+        // Restore the record: the successful stop has removed it, and the next attempt needs it.
         if let Err(error) = self.executor.records().assign_tickets(&target.record) {
             tracing::error!(%error, "cannot record that a resource still runs");
         }
@@ -232,7 +237,8 @@ impl<'a> EmergencyStop<'a> {
         if self.probe_budget == Some(Duration::ZERO) {
             return Ok(());
         }
-        // Killing a probe can take seconds. The executor does that in the background.
+        // The outer timeout avoids waiting while a hung probe is killed, which can take seconds.
+        // The executor finishes the kill in the background.
         let outcome = timeout(limit, self.run_action(&spec, Action::Monitor)).await;
         let outcome = outcome.unwrap_or_else(|_| Outcome::timed_out(limit));
         let is_stopped = match outcome.status {

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use futures::FutureExt as _;
 use tierce_containment::{CgroupProcsFile, Registry};
-use tierce_sys::process::{CaptureLimit, ProcessGroup, Runner};
+use tierce_sys::process::{CaptureLimit, ProcessGroup, ProgramRunner};
 use tokio::sync::{Mutex as AsyncMutex, OnceCell, Semaphore, oneshot, watch};
 
 use crate::action_recorder::{ActionRecorder, StartedResource};
@@ -41,9 +41,9 @@ use crate::{Error, Result, command};
 
 /// Clones share the per-resource queues and the concurrency limit.
 #[derive(Clone)]
-pub struct Executor(Arc<Inner>);
+pub struct Executor(Arc<ExecutorState>);
 
-struct Inner {
+struct ExecutorState {
     settings: Settings,
     concurrency_permits: Semaphore,
     queues: Mutex<HashMap<String, Arc<ResourceQueue>>>,
@@ -97,7 +97,7 @@ impl Executor {
             path: settings.agent_state_dir.clone(),
             source,
         })?;
-        Ok(Self(Arc::new(Inner {
+        Ok(Self(Arc::new(ExecutorState {
             concurrency_permits: Semaphore::new(settings.max_parallel_actions),
             queues: Mutex::new(HashMap::new()),
             metadata_cache: Mutex::new(HashMap::new()),
@@ -202,14 +202,14 @@ impl Executor {
         }
     }
 
-    /// Reads the guard's view from the registry, where a unit that is still starting is not yet
-    /// contained.
+    /// Returns the guard's view, as stored in the containment registry. Unlike `containment`, this
+    /// does not yet assume that a unit is contained while it is starting.
     pub fn is_contained(&self, resource: &str) -> bool {
         Registry::new(&self.0.settings.owner).is_contained(resource)
     }
 
-    /// The total `TimeoutStopSec` of the resource's units; `infinity` is many centuries. `None`
-    /// for a program, and before the first action on a unit.
+    /// The total `TimeoutStopSec` of the resource's units, where `infinity` counts as many
+    /// centuries. Returns `None` for a script, and before the first action on a unit.
     pub fn unit_stop_timeout(&self, spec: &ResourceSpec) -> Option<Duration> {
         self.0
             .systemd
@@ -344,10 +344,11 @@ impl Executor {
         let recorder = ActionRecorder::load(settings, &spec.id);
         let recorded = recorder.before_action(spec, action, context);
         if context.is_manual {
-            // The operator's parameters may describe a different instance than the recorded one.
+            // A manual action's outcome does not update the record, because the operator's
+            // parameters may describe a different instance than the recorded one.
             return self.run_agent(spec, action, context, interrupted).await;
         }
-        // Without its record, a running resource could later count as stopped.
+        // Refuse an unrecorded start, because the running resource could later count as stopped.
         if let Err(error) = recorded {
             let reason = format!("cannot record the start: {error}; make its directory writable");
             return Outcome::with_reason(Status::Error, reason);
@@ -460,14 +461,14 @@ async fn run_script_in_cgroup(
         };
     let is_metadata = action == Action::MetaData;
     let tail = CaptureLimit::Tail(if is_metadata { MAX_METADATA_BYTES } else { MAX_OUTPUT_BYTES });
-    let runner = Runner {
+    let runner = ProgramRunner {
         term_grace: Some(settings.sigterm_grace),
         kill_wait: SIGKILL_TIMEOUT,
         group: ProcessGroup::Session,
         kill_leftovers: action.is_read_only(),
         stdout: tail,
         stderr: tail,
-        ..Runner::new(timeout)
+        ..ProgramRunner::new(timeout)
     };
     let _marker = (!action.is_read_only()).then(|| {
         ActionMarker::create(
@@ -492,8 +493,9 @@ fn without_systemd_redirect(
     (Settings { runtime_unit_dir: None, ..settings.clone() }, context)
 }
 
-/// Checks the outcome of a generated unit with its script's `status`. Such a unit stays active
-/// after a crash, and inactive if somebody has run the script directly.
+/// Checks the outcome of a unit that systemd generated from an init script against the script's
+/// `status` action. The unit's state is unreliable: it stays active after the daemon crashes, and
+/// inactive if somebody has run the script directly.
 async fn verify_with_init_script(
     settings: &Settings,
     spec: &ResourceSpec,

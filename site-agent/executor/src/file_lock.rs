@@ -21,7 +21,7 @@ pub async fn lock_with_timeout(path: &Path, timeout: Duration) -> Option<Flock<F
     let mut options = OpenOptions::new();
     let options = options.write(true).create(true).truncate(false).mode(0o600);
     let mut file = options.open(path).ok()?;
-    // Any user who can open the file could hold the lock.
+    // Restrict an existing file too, because any user who can open it could hold the lock.
     let _ = file.set_permissions(Permissions::from_mode(0o600));
     loop {
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {

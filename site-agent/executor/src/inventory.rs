@@ -12,7 +12,7 @@ use crate::{AgentName, Settings};
 /// These unit types have an effect that is not a process, so a cgroup cannot contain them.
 const NON_PROCESS_UNIT_SUFFIXES: [&str; 3] = [".mount", ".automount", ".swap"];
 
-/// The id under which an [`Inventory`] lists the store of a data driver.
+/// The id under which an [`Inventory`] lists the database or volume that a data driver manages.
 pub const DATA_STORE_RESOURCE_ID: &str = "primary";
 
 /// Everything that must stop when one site loses one ticket.
@@ -24,14 +24,16 @@ pub struct Inventory {
     pub stop_chain_duration: Duration,
     /// The ids of the systemd units that have no recurring monitor.
     pub unmonitored_units: Vec<String>,
-    /// A machine of the site contains its resources without the egress rule (C7).
+    /// Set if a machine of the site forbids the `bpf` system call. Its contained resources then
+    /// have no egress rule to drop their packets after the lease (rule C7).
     pub lacks_bpf: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resource {
     pub id: String,
-    /// In a CIB: the id of its outermost group or clone, or its own. `None` in agent.toml.
+    /// For a resource in a CIB, the id of its outermost group or clone, or else its own id. `None`
+    /// for a resource in agent.toml.
     pub top_level_id: Option<String>,
     pub containment: Containment,
     /// Uncontained only because of a machine's current state, not because of the configuration or

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-/// Existing cluster configurations assume this default.
+/// Equals Pacemaker's default, which existing cluster configurations assume.
 pub const DEFAULT_ACTION_TIMEOUT: Duration = Duration::from_secs(20);
 /// Stops do not count towards the limit.
 pub const DEFAULT_PARALLEL_ACTIONS: usize = 8;
@@ -22,26 +22,32 @@ pub const MAX_NAME_BYTES: usize = 255;
 /// Per resource.
 pub const MAX_PARAMETERS: usize = 1000;
 pub const BUS_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time between two searches for the sockets, timers and parts of the managed units.
+/// The time between two searches for the sockets, timers and `PartOf=` units that belong to the
+/// managed units.
 pub const UNIT_DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
-/// Replaces `UNIT_DISCOVERY_INTERVAL` while a unit is waiting to be claimed or released.
+/// Replaces `UNIT_DISCOVERY_INTERVAL` while a unit's drop-ins still have to be installed or
+/// removed.
 pub const UNIT_DISCOVERY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a start waits for the drop-ins to follow a change of the configuration.
 pub const UNIT_CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
-/// Applies to each command that releases a unit. Exceeds systemd's default stop timeout.
+/// Applies to each `systemctl` command that takes a unit out of Tierce's control. Exceeds systemd's
+/// default stop timeout.
 pub const UNIT_RELEASE_TIMEOUT: Duration = Duration::from_secs(100);
-/// New mounts and addresses are attributed to a unit until its first monitor within this window
-/// after its start.
+/// Bounds how long after a unit's start new mounts and addresses are attributed to the unit.
+/// Attribution ends with the first observation inside this range, or else at the range's end.
 pub const UNIT_STARTUP_WINDOW: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(35);
 /// A service that exits sooner has failed, whatever its exit code.
 pub const MIN_UPTIME: Duration = Duration::from_secs(2);
-/// systemd may be unreachable for this many discoveries, as during an upgrade.
+/// After this many failed unit discoveries in a row, further failures are reported as faults. Fewer
+/// are tolerated, because systemd is briefly unreachable during an upgrade.
 pub const MAX_FAILED_DISCOVERIES: u32 = 5;
-/// A unit that is still down this long after a regular exit has failed: systemd skips its start.
+/// Tierce restarts a cleanly exited unit only within this time. A unit that is still down
+/// afterwards counts as failed, because systemd is evidently skipping its start.
 pub const RESTART_WINDOW: Duration = Duration::from_secs(10);
-/// How long the processes that a unit's stop has left may end by themselves, before SIGTERM.
+/// Processes that remain after a unit's stop get this long to exit before they receive SIGTERM.
 pub const LEFTOVER_PROCESS_GRACE_PERIOD: Duration = Duration::from_secs(1);
-/// The default timeout of an action on a unit exceeds systemd's by this, so systemd acts first.
+/// Added to a unit's own timeout to derive the default action timeout, so that systemd times out
+/// first.
 pub const UNIT_TIMEOUT_MARGIN: Duration = Duration::from_secs(10);
 /// Caps the derived timeout of a unit with `TimeoutStopSec=infinity`.
 pub const MAX_UNIT_TIMEOUT: Duration = Duration::from_hours(1);
@@ -60,10 +66,10 @@ pub const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Applies to the stop action that cleans up after the kill of a contained resource.
 pub const MIN_CLEANUP_TIMEOUT: Duration = Duration::from_millis(100);
 pub const MAX_CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a planned stop lets the peers acknowledge queued data.
+/// How long a planned stop waits for remote TCP peers to acknowledge the resource's queued data.
 pub const CONNECTION_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// For this long after the kill of a contained resource, further stops succeed at once, unless a
-/// probe contradicts the kill.
+/// For this long after a contained resource was killed, further stops succeed at once, unless a
+/// probe finds the resource running again.
 pub const KILL_PROOF_LIFETIME: Duration = Duration::from_mins(1);
 
 pub const EMERGENCY_STOP_RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,8 +1,9 @@
 //! A resource's entry in the registry of `tierce-containment`, and the observations behind it.
 //!
-//! Both are on tmpfs, because the guard's stop command and the next process must come to the same
-//! result. The guard spares the machine if all members of a ticket are contained and empty. So each
-//! resource that may run is a member, also one without a cgroup.
+//! Both are stored on tmpfs, because the guard's stop command and a restarted daemon must come to
+//! the same result. The guard does not reset the machine if all registry members of a ticket are
+//! contained and have empty cgroups. So every resource that may run must be a member, even if it
+//! has no cgroup.
 
 use std::fs;
 use std::path::PathBuf;
@@ -10,7 +11,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tierce_containment::{Cgroup, Error, Member, Registry, Replica};
+use tierce_containment::{Cgroup, EnrolledResource, Error, Registry, Replica};
 use tierce_sys::clock::boottime;
 use tierce_sys::fs::AtomicWrite;
 
@@ -24,8 +25,8 @@ use crate::spec::{AgentClass, ResourceSpec};
 
 /// Relative to `HA_RSCTMP`.
 const OBSERVATION_DIR: &str = "tierce-observed";
-/// These built-in agents need no reset, because their effects expire or are superseded with the
-/// lease.
+/// These built-in agents are not enrolled, because they never require a machine reset: their
+/// effects expire with the lease, or the next holder supersedes them.
 const ENDPOINT_AGENTS: [&str; 6] = ["bgp", "dns", "drain", "gate", "ospf", "vip"];
 
 static MACHINE_UNCONTAINED_REASON: LazyLock<Option<UncontainedReason>> =
@@ -64,7 +65,7 @@ impl<'a> RegistryMembership<'a> {
     }
 
     /// An unreadable entry gives `None`, so only a successful stop action proves the stop.
-    pub(crate) fn load_member(self) -> Option<Member> {
+    pub(crate) fn load_member(self) -> Option<EnrolledResource> {
         self.registry.load_member(&self.spec.id).ok().flatten()
     }
 
@@ -73,7 +74,8 @@ impl<'a> RegistryMembership<'a> {
         ContainmentObservation { is_unit, ..ContainmentObservation::default() }
     }
 
-    /// A resource without a registry entry or a stored observation counts as adopted.
+    /// A resource that lacks a registry entry or a stored observation counts as found running
+    /// outside its cgroup (`Adopted`).
     pub(crate) fn load_observation(self) -> ContainmentObservation {
         match self.load_state() {
             Some(StoredState::Observed(observation)) if self.load_member().is_some() => observation,
@@ -100,7 +102,8 @@ impl<'a> RegistryMembership<'a> {
         classify_containment(&self.spec.agent, self.spec.contained, &observation)
     }
 
-    /// Returns `false` if a late stop of this uncontained resource may need the network.
+    /// Returns `false` if this uncontained resource may need the network to stop after the lease
+    /// has expired, as an NFS mount does.
     pub(crate) fn tolerates_egress_rule(self, observation: ContainmentObservation) -> bool {
         self.spec.contained != Some(false)
             && self.spec.agent.agent_type != "Filesystem"
@@ -112,21 +115,24 @@ impl<'a> RegistryMembership<'a> {
         tickets: &[String],
         cgroup: Option<Cgroup>,
         observation: ContainmentObservation,
-    ) -> Member {
+    ) -> EnrolledResource {
         let ResourceSpec { id, agent, contained: declared, .. } = self.spec;
         let is_contained =
             cgroup.is_some() && classify_containment(agent, *declared, &observation).is_contained();
-        // The connections of a socket unit stay in its cgroup, whichever resource serves them.
+        // A socket unit needs the egress rule even without processes, because its connections
+        // belong to its cgroup, whichever resource serves them.
         let is_socket =
             observation.is_unit && agent.agent_type.rsplit('.').next() == Some("socket");
-        // The sockets of a mount or of DRBD inherit the cgroup, and a late stop needs them. So an
-        // uncontained resource gets the egress rule only if it looks like a daemon.
+        // An uncontained resource gets the egress rule only if it looks like a daemon. The kernel
+        // sockets of a mount or of DRBD also belong to the cgroup, and a stop after the lease still
+        // needs them.
         let is_daemon = self.tolerates_egress_rule(observation)
             && cgroup
                 .as_ref()
                 .is_some_and(|cgroup| is_socket || cgroup.is_populated().unwrap_or(false));
         let (resource, needs_egress_rule) = (id.clone(), is_contained || is_daemon);
-        // systemd never repeats a killed stop command, such as `docker stop`.
+        // A unit that relies on stop commands, such as `docker stop`, is exempt from the kill,
+        // because systemd never repeats a killed stop command.
         let needs_stop_commands = match observation.escape {
             // The cgroup of an init script holds the daemon itself, so the kill is effective.
             None | Some(CgroupEscape::NoMainProcess) if agent.class != AgentClass::Systemd => false,
@@ -134,7 +140,7 @@ impl<'a> RegistryMembership<'a> {
         };
         let is_kill_exempt = observation.is_unit
             && declared.map_or(needs_stop_commands, |declared_contained| !declared_contained);
-        Member {
+        EnrolledResource {
             resource,
             tickets: tickets.to_vec(),
             cgroup,
@@ -146,7 +152,7 @@ impl<'a> RegistryMembership<'a> {
 
     pub(crate) fn enroll(
         self,
-        member: &Member,
+        member: &EnrolledResource,
         observation: ContainmentObservation,
     ) -> Result<(), Error> {
         self.save_observation(observation);
@@ -164,7 +170,9 @@ impl<'a> RegistryMembership<'a> {
     pub(crate) fn set_tickets(self, tickets: &[String]) -> Result<(), Error> {
         let observation = self.load_observation();
         match self.load_member() {
-            Some(old) => self.enroll(&Member { tickets: tickets.to_vec(), ..old }, observation),
+            Some(old) => {
+                self.enroll(&EnrolledResource { tickets: tickets.to_vec(), ..old }, observation)
+            }
             None if tickets.is_empty() => Ok(()),
             None => self.enroll(&self.build_member(tickets, None, observation), observation),
         }
@@ -182,7 +190,9 @@ impl<'a> RegistryMembership<'a> {
             && self.load_member().is_none()
     }
 
-    /// Sets the tickets that cover only the promotion.
+    /// Enforces the leases of the `tickets` that the resource needs only while it is promoted.
+    /// Tickets that it already needs in order to run are skipped. If none remain, the enforcement
+    /// is lifted.
     pub(crate) fn set_promotion_tickets(self, tickets: &[String]) -> Result<(), Error> {
         let (replica, member) = (self.replica(), self.load_member());
         let covered = member.as_ref().map_or(&[][..], |member| &member.tickets);
@@ -190,13 +200,14 @@ impl<'a> RegistryMembership<'a> {
         if tickets.is_empty() {
             return replica.lift_enforcement();
         }
-        // A cgroup has the rules of only one member. DRBD has no process, so it gets none.
+        // Pass no cgroup if the resource is itself enrolled, because a cgroup can carry the rules
+        // of only one member. For a resource without processes, such as DRBD, none is found.
         replica
             .enforce_lease(&tickets, replica.find_server_cgroup(&[]).filter(|_| member.is_none()))
             .map(drop)
     }
 
-    /// Must only be called once the stop is proven.
+    /// Removes the resource from the registry. Must only be called once the stop is proven.
     pub(crate) fn withdraw(self, was_killed: bool) -> Result<(), Error> {
         // These escapes follow from the unit file, so they also hold for a stopped unit.
         let escape = self.load_observation().escape.filter(|escape| {
@@ -208,15 +219,18 @@ impl<'a> RegistryMembership<'a> {
         }
         self.registry.withdraw(&self.spec.id)?;
         self.clear_start_marker();
-        let _ = fs::remove_file(self.daemons_path()); // only contained scripts have one
+        let _ = fs::remove_file(self.daemon_pids_path()); // only contained scripts have one
         if !self.has_kill_proof() {
             self.save_observation(ContainmentObservation { escape, ..self.default_observation() });
         }
         Ok(())
     }
 
-    /// At the end of a lease, both the manager and the guard's stop command stop each resource.
-    /// The second one no longer finds the cgroup, and must not wait for the same slow action.
+    /// Returns `true` if a cgroup kill has recently proven the resource's stop.
+    ///
+    /// At the end of a lease, both the daemon and the guard's stop command stop each resource.
+    /// Whichever comes second no longer finds the cgroup, and relies on this proof instead of
+    /// waiting for the slow stop action again.
     pub(crate) fn has_kill_proof(self) -> bool {
         let is_recent = |at| (at..at + KILL_PROOF_LIFETIME).contains(&boottime());
         matches!(self.load_state(), Some(StoredState::Killed(at)) if is_recent(at))
@@ -230,7 +244,8 @@ impl<'a> RegistryMembership<'a> {
     }
 
     pub(crate) fn clear_start_marker(self) {
-        let _ = fs::remove_file(self.start_marker_path()); // a leftover costs one more stop action
+        // An error is safe to ignore, because a stale marker only causes one extra stop action.
+        let _ = fs::remove_file(self.start_marker_path());
     }
 
     pub(crate) fn has_unfinished_start(self) -> bool {
@@ -246,8 +261,9 @@ impl<'a> RegistryMembership<'a> {
         let processes = cgroup.list_pids().unwrap_or_default();
         let is_daemon = |pid: &&i32| parent_pid(**pid).is_some_and(|p| !processes.contains(&p));
         let daemons: Vec<_> = processes.iter().filter(is_daemon).collect();
-        let write =
-            || AtomicWrite::volatile().write(&self.daemons_path(), serde_json::to_vec(&daemons)?);
+        let write = || {
+            AtomicWrite::volatile().write(&self.daemon_pids_path(), serde_json::to_vec(&daemons)?)
+        };
         if let Err(error) = write() {
             tracing::warn!(
                 %error,
@@ -270,8 +286,8 @@ impl<'a> RegistryMembership<'a> {
         Ok(())
     }
 
-    /// Such a resource is declared contained, but anybody with a shell can start it outside its
-    /// cgroup.
+    /// Returns `true` for an OCF agent or init script with `contained = true`. Such a resource
+    /// needs extra checks, because anybody with a shell can start it outside its cgroup.
     pub(crate) fn is_contained_script(self) -> bool {
         let Self { settings, spec: ResourceSpec { agent, contained, .. }, .. } = self;
         *contained == Some(true)
@@ -281,10 +297,10 @@ impl<'a> RegistryMembership<'a> {
     }
 
     fn load_daemon_pids(self) -> Option<Vec<i32>> {
-        serde_json::from_slice(&fs::read(self.daemons_path()).ok()?).ok()
+        serde_json::from_slice(&fs::read(self.daemon_pids_path()).ok()?).ok()
     }
 
-    fn daemons_path(self) -> PathBuf {
+    fn daemon_pids_path(self) -> PathBuf {
         self.state_path().with_file_name(format!("{}:daemons", self.spec.id))
     }
 

@@ -187,8 +187,8 @@ impl Outcome {
         self.stderr.lines().rev().find_map(|line| line.strip_prefix("ocf-exit-reason:"))
     }
 
-    /// Returns the failure text for the CIB: `reason`, or else the agent's exit reason, sanitized
-    /// and truncated to `MAX_EXIT_REASON_CHARS`. May be empty.
+    /// Returns the failure text for the CIB, which may be empty. If `reason` is empty, the text is
+    /// the agent's exit reason, sanitized and truncated to `MAX_EXIT_REASON_CHARS`.
     pub fn exit_reason(&self) -> String {
         match self.agent_exit_reason().filter(|_| self.reason.is_empty() && !self.is_ok()) {
             Some(message) => {

@@ -1,8 +1,8 @@
 //! Tracks stops that have started but not succeeded.
 //!
-//! Many agents report "not running" while their service is still shutting down. So such a monitor
-//! counts as failed until a stop succeeds. The marker is a file, because the guard's stop command
-//! and the next process must come to the same result.
+//! Many agents report "not running" while their service is still shutting down. So after a stop has
+//! begun, that answer counts as an error until a stop succeeds. The marker is a file, because the
+//! guard's stop command and a restarted daemon must come to the same result.
 
 use std::path::PathBuf;
 use std::{fs, io};
@@ -46,8 +46,8 @@ impl PendingStopMarker {
                 self.clear();
             }
             (Action::Stop, Status::NotInstalled | Status::NotConfigured) => {}
-            // For a resource that has run, `before_action` has set the marker, and a successful
-            // stop in another process may have cleared it since.
+            // Set the marker only if `before_action` has not. Setting it twice could restore a
+            // marker that a successful stop in another process has cleared.
             (Action::Stop, _) if !self.may_be_running => self.set(),
             (Action::Monitor, Status::NotRunning)
                 if !is_probe_trustworthy(self.path.try_exists().ok()) =>

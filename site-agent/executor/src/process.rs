@@ -5,7 +5,9 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use tierce_sys::process::{CaptureLimit, Completion, Interruption, Runner, Termination};
+use tierce_sys::process::{
+    CaptureLimit, FinishedProgram, Interruption, ProgramRunner, Termination,
+};
 
 use crate::command::LEASE_EXPIRED_ERRNO;
 use crate::limits::{MAX_OUTPUT_BYTES, SIGTERM_GRACE_PERIOD};
@@ -13,7 +15,7 @@ use crate::outcome::{Outcome, Status};
 
 pub(crate) async fn run_cancellable(
     mut command: Command,
-    runner: Runner<'_>,
+    runner: ProgramRunner<'_>,
     map_exit_code: fn(i32) -> Status,
     cancel: impl Future<Output = ()>,
 ) -> Outcome {
@@ -30,13 +32,14 @@ pub(crate) async fn run_cancellable(
 /// leaves behind, such as a mail delivery, keep running.
 pub async fn run_program(command: Command, timeout: Duration) -> Outcome {
     let (term_grace, tail) = (Some(SIGTERM_GRACE_PERIOD), CaptureLimit::Tail(MAX_OUTPUT_BYTES));
-    let runner = Runner { term_grace, stdout: tail, stderr: tail, ..Runner::new(timeout) };
+    let runner =
+        ProgramRunner { term_grace, stdout: tail, stderr: tail, ..ProgramRunner::new(timeout) };
     let map_exit_code = |code| if code == 0 { Status::Ok } else { Status::Error };
     run_cancellable(command, runner, map_exit_code, std::future::pending()).await
 }
 
 fn completion_to_outcome(
-    completion: &Completion,
+    completion: &FinishedProgram,
     timeout: Duration,
     map_exit_code: fn(i32) -> Status,
 ) -> Outcome {

@@ -1,8 +1,8 @@
 //! Determines the safeguard that keeps each resource from outlasting its lease (C5). Performs no
 //! I/O.
 //!
-//! Every check of a file, a CIB or a running site builds an [`ProtectionAssessment`], so they all
-//! agree.
+//! The checks of agent.toml, of a CIB and of a running site all build a [`ProtectionAssessment`],
+//! so their verdicts agree.
 
 use serde::{Deserialize, Serialize};
 use tierce_api::control::{FailoverMode, RegrantCondition};
@@ -176,7 +176,8 @@ impl ProtectionAssessment {
         })
     }
 
-    /// Tierce turns a unit's `Restart=` off, so only a monitor brings it back.
+    /// Warns of a unit without a monitor. Tierce turns the unit's `Restart=` off, so only a monitor
+    /// would restart the unit after a crash.
     fn missing_monitor_finding(&self) -> Option<Finding> {
         let id = self.inventory.unmonitored_units.first()?;
         let text = format!("{id} has no monitor, so nothing restarts its unit after a crash");
@@ -234,7 +235,8 @@ pub fn missing_bpf_remedy() -> Remedy {
     )
 }
 
-/// Only such resources count towards the inventory's `stop_chain_duration`.
+/// Returns `true` for an uncontained resource that must stop when its ticket is lost. Only these
+/// count towards the inventory's `stop_chain_duration`.
 pub fn needs_stop_action(resource: &Resource) -> bool {
     resource.containment.needs_safeguard() && !has_freeze_policy(resource)
 }

@@ -2,8 +2,8 @@
 //! (C8).
 //!
 //! There is one file per resource, and one per promotion under a ticket. The executor writes the
-//! file before a start. A cluster writes it earlier, and keeps its tickets up to date. An
-//! unreadable file never means "not running".
+//! file before a start. At a site with a cluster, the cluster code writes the file earlier, and
+//! keeps the tickets in it up to date. An unreadable file never means "not running".
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -35,10 +35,10 @@ pub struct ResourceRecord {
     /// The parameters of the start. They may contain passwords.
     pub params: BTreeMap<String, String>,
     pub tickets: Vec<String>,
-    /// The tickets cover the resource's promotion, not its start.
+    /// If set, the resource needs `tickets` only to be promoted, not to run.
     pub promoted: bool,
-    /// The resource was started or observed running. If `false`, it has crashed, or its cluster may
-    /// start it.
+    /// Set if the resource was started or observed running. Otherwise the resource has crashed, or
+    /// the record was written in advance because the cluster may start the resource.
     pub active: bool,
     /// In a cluster, the resource with the highest number stops first.
     pub start_sequence: u64,
@@ -201,8 +201,8 @@ impl ResourceRecordStore {
         }
     }
 
-    /// `change` gets `None` for a missing or an unreadable record. Without a ticket, only an active
-    /// resource keeps a record.
+    /// `change` receives `None` for a missing or unreadable record, and returns `None` to delete
+    /// the record. A record without tickets is kept only if it is active and not a promotion.
     pub(crate) fn update(
         &self,
         id: &str,
@@ -233,7 +233,8 @@ fn read_record(path: &Path) -> Result<Option<ResourceRecord>, UnreadableRecord> 
         result => result.map_err(|e| UnreadableRecord::new(path, e))?,
     };
     let (boot, json) = text.split_once('\n').unwrap_or_default();
-    // The directory may survive a reboot. A missing or truncated boot id does not prove a reboot.
+    // Ignore a record from an earlier boot, because the directory may survive a reboot. The lengths
+    // must match, because a missing or truncated boot id does not prove a reboot.
     let current = tierce_sys::boot_id().unwrap_or_default();
     if boot.len() == current.len() && boot != current {
         return Ok(None);

@@ -65,7 +65,7 @@ impl Settings {
         }
     }
 
-    /// The tag of the actions that have this ticket in `TIERCE_TICKET`.
+    /// Returns the tag that marks the processes of actions whose `TIERCE_TICKET` is `ticket`.
     pub fn process_tag(&self, ticket: &str) -> Tag {
         Tag::new(&self.owner, ticket)
     }
@@ -94,7 +94,8 @@ impl Settings {
                 Some(unit_name(name))
             }
             AgentClass::Lsb | AgentClass::Service if self.is_pacemaker_managed => None,
-            // The script would ask systemd, and report a deactivating unit as stopped.
+            // Under systemd, manage the script's unit instead of running the script. The script
+            // would only forward to systemd, and its `status` reports a stopping unit as stopped.
             AgentClass::Lsb | AgentClass::Service => self
                 .drop_in_dir()
                 .map(|_| format!("{}.service", name.strip_suffix(".sh").unwrap_or(name))),

@@ -203,7 +203,8 @@ impl Action {
         matches!(self, Self::Monitor | Self::ValidateAll | Self::MetaData)
     }
 
-    /// Many agents restart their daemon for a change of its role or its parameters.
+    /// Includes more than starts, because many agents restart their daemon to change its role or
+    /// its parameters.
     pub(crate) const fn may_leave_daemon(self) -> bool {
         !self.is_read_only() && !matches!(self, Self::Stop | Self::MigrateTo)
     }
@@ -220,8 +221,8 @@ impl fmt::Display for Action {
 pub struct ActionContext {
     /// Additional variables, such as `TIERCE_TICKET` and `TIERCE_TERM`.
     pub env: BTreeMap<String, String>,
-    /// The tickets that cover a start, a promotion, or a resource that a probe finds running. A
-    /// start without tickets gets no cgroup.
+    /// The tickets that the resource depends on, for a start, a promotion or a probe. A start
+    /// without tickets gets no cgroup, except for an instance of a promotable clone.
     pub tickets: Vec<String>,
     /// Depth of a monitor (`OCF_CHECK_LEVEL`).
     pub check_level: Option<u32>,

@@ -22,8 +22,8 @@ use crate::containment::is_self_protected;
 use crate::limits::MAX_SCANNED_PROCESSES;
 use crate::settings::Settings;
 
-/// Tierce's own agents that leave no process behind. The store that `primary` wraps has its own
-/// entry in the containment registry.
+/// Tierce's own agents that need no process scan, because they leave no process behind. The
+/// database that the `primary` agent manages has its own entry in the containment registry.
 const AGENTS_WITHOUT_DAEMON: [&str; 4] = ["dns", "gate", "primary", "vip"];
 
 /// Returns `true` if a resource of the ticket may have processes that only a scan of /proc finds.
@@ -97,7 +97,7 @@ pub struct Process {
     pub uid: u32,
 }
 
-/// Yields at most `MAX_PROCESSES` entries.
+/// Yields at most `MAX_SCANNED_PROCESSES` entries.
 pub fn list_pids() -> impl Iterator<Item = i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pid = |entry: fs::DirEntry| entry.file_name().to_str()?.parse().ok();

@@ -34,7 +34,7 @@ impl TicketHolder {
             || skip::require(check_kernel_support().is_ok(), "cgroup v2 and BPF", "use Linux 5.14");
         (skip::has_root() && is_supported()).then_some(())?;
         let node = test_node_with(|settings| {
-            settings.owner = settings.agent_state_dir.display().to_string()
+            settings.owner = settings.agent_state_dir.display().to_string();
         });
         let registry = Registry::new(&node.executor.settings().owner);
         let mut holder =
@@ -259,7 +259,7 @@ async fn stop_discards_queued_socket_writes() {
         holder.install_daemon_agent("db", Some(true), &format!("start) {writer} & echo $! >db;;"));
     holder.start_daemon(&spec).await;
     let (mut peer, _) = listener.accept().unwrap();
-    sleep(Duration::from_millis(500)).await; // the writer fills both queues
+    sleep(Duration::from_millis(500)).await; // lets the send and receive buffers fill
     assert!(holder.run_action(&spec, Action::Stop).await.is_ok());
     // The peer would see a clean EOF only if the whole send queue had been delivered.
     peer.set_read_timeout(Some(STOP_BUDGET)).unwrap();

@@ -13,13 +13,13 @@ use crate::common::{TestNode, WAIT_TIMEOUT, test_node};
 
 #[derive(Clone, Copy, Debug)]
 enum SiteKind {
-    Agent,
-    Node { probe_budget: Duration },
+    SingleMachine,
+    ClusterNode { probe_budget: Duration },
     Pacemaker,
 }
 
-const NODE_SITE: SiteKind = SiteKind::Node { probe_budget: WAIT_TIMEOUT };
-const SITE_KINDS: [SiteKind; 3] = [SiteKind::Agent, NODE_SITE, SiteKind::Pacemaker];
+const NODE_SITE: SiteKind = SiteKind::ClusterNode { probe_budget: WAIT_TIMEOUT };
+const SITE_KINDS: [SiteKind; 3] = [SiteKind::SingleMachine, NODE_SITE, SiteKind::Pacemaker];
 
 /// The resource stops cleanly unless a shell `case` branch in `cases` overrides that.
 fn logging_resource(node: &TestNode, id: &str, cases: &str) -> ResourceRecord {
@@ -33,14 +33,12 @@ fn read_action_log(node: &TestNode) -> String {
 
 async fn stop_all(node: &TestNode, kind: SiteKind, records: &[ResourceRecord]) -> Vec<StopFailure> {
     let (_, unreadable) = node.executor.list_started_resources();
-    let is_foreign = matches!(kind, SiteKind::Pacemaker);
-    let executor = Executor::new(Settings {
-        is_pacemaker_managed: is_foreign,
-        ..node.executor.settings().clone()
-    })
-    .unwrap();
+    let is_pacemaker_managed = matches!(kind, SiteKind::Pacemaker);
+    let executor =
+        Executor::new(Settings { is_pacemaker_managed, ..node.executor.settings().clone() })
+            .unwrap();
     let mut stop = EmergencyStop::new(&executor, Instant::now(), BTreeMap::new(), unreadable);
-    if let SiteKind::Node { probe_budget } = kind {
+    if let SiteKind::ClusterNode { probe_budget } = kind {
         stop = stop.with_probe_budget(probe_budget);
     }
     for record in records {
@@ -86,7 +84,7 @@ async fn failed_probe_is_tolerated_only_on_cluster_node() {
         let node = test_node();
         let failures =
             stop_all(&node, kind, &[logging_resource(&node, "a", "monitor) exit 1;;")]).await;
-        assert_eq!(failures.is_empty(), matches!(kind, SiteKind::Node { .. }), "{kind:?}");
+        assert_eq!(failures.is_empty(), matches!(kind, SiteKind::ClusterNode { .. }), "{kind:?}");
     }
 }
 
@@ -94,7 +92,7 @@ async fn failed_probe_is_tolerated_only_on_cluster_node() {
 async fn hanging_probes_on_a_node_share_one_budget() {
     let node = test_node();
     let records = ["b", "a"].map(|id| logging_resource(&node, id, "monitor) sleep 60;;"));
-    let kind = SiteKind::Node { probe_budget: Duration::from_millis(100) };
+    let kind = SiteKind::ClusterNode { probe_budget: Duration::from_millis(100) };
     assert!(stop_all(&node, kind, &records).await.is_empty());
     assert!(
         "stop-b stop-a monitor-b".starts_with(&read_action_log(&node)),
@@ -169,7 +167,7 @@ async fn not_installed_counts_as_stopped_only_if_never_started() {
     node.executor
         .run(&active[0].to_spec().unwrap(), Action::Start, &ActionContext::default())
         .await;
-    assert_eq!(stop_all(&node, SiteKind::Agent, &inactive).await.len(), 1);
+    assert_eq!(stop_all(&node, SiteKind::SingleMachine, &inactive).await.len(), 1);
 }
 
 #[tokio::test]

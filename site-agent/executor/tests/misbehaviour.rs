@@ -204,8 +204,8 @@ async fn missing_or_unexecutable_agent_reports_matching_status() {
     assert_eq!(zombie_children(), [] as [i32; 0]);
 }
 
-/// With the new parameters, the old address would stay up while the probe reported the resource as
-/// stopped.
+/// If the stop and the probe used the changed parameters, the old address would stay up while the
+/// resource was reported as stopped.
 #[tokio::test]
 async fn probe_and_stop_use_parameters_of_last_start() {
     let node = test_node();
@@ -256,8 +256,8 @@ async fn missing_agent_is_error_if_resource_has_run() {
     let first = &node.executor;
     assert_eq!(run_action(first, Action::Start).await.status, Status::Ok);
     uninstall_agent();
-    // The record is shared with a restarted executor, and with one that stops resources for a hung
-    // process.
+    // The record of the start is on disk, so a second executor must give the same answers. Such an
+    // executor exists after a restart, and in the guard's stop command.
     let restarted = Executor::new(test_settings(node.dir.path())).unwrap();
     for executor in [first, &restarted] {
         for action in [Action::Stop, Action::Monitor] {
@@ -382,7 +382,9 @@ async fn dropping_future_kills_action_before_next_one_runs() {
         let run = node.executor.run(&spec, Action::Start, &context);
         tokio::select! {
             _ = run => panic!("the start returned early"),
-            () = wait_for_async("agent runs", WAIT_TIMEOUT, async || !node.read_pids("pids").is_empty()) => {}
+            () = wait_for_async("agent runs", WAIT_TIMEOUT, async || {
+                !node.read_pids("pids").is_empty()
+            }) => {}
         }
     }
     assert!(node.executor.run(&spec, Action::Stop, &ActionContext::default()).await.is_ok());

@@ -108,7 +108,7 @@ async fn real_agent_metadata_is_not_truncated() {
     assert!(error.contains("ocf:heartbeat:NoSuchThing"), "{error}");
 }
 
-/// A network namespace with one interface; removed when dropped.
+/// A network namespace with the interface `site0` at 192.0.2.1/24. It is removed when dropped.
 struct NetworkNamespace(String);
 
 impl NetworkNamespace {

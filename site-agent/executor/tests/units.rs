@@ -283,7 +283,8 @@ impl Manager {
                 Self::job_removed(&emitter, 9_000 + id, other, "x", "failed").await.unwrap();
                 tokio::time::sleep(Duration::from_millis(150)).await;
                 Self::job_removed(&emitter, id, finished_job, &name, result).await.unwrap();
-                // The state may follow the job's end a little later.
+                // Delay the state change, because systemd may report it slightly after the job
+                // ends.
                 tokio::time::sleep(Duration::from_millis(150)).await;
                 units.lock().unwrap().get_mut(&name).unwrap().active_state = state;
             });
@@ -374,7 +375,7 @@ async fn unit_starts_and_stops() {
 }
 
 #[tokio::test]
-async fn failure_marker_is_ignored_under_foreign_manager() {
+async fn failure_marker_is_ignored_under_pacemaker() {
     let Some(mut fixture) = start_fake_systemd().await else { return };
     let [socket, marker] = ["web.socket", "tierce-failed@web.service.target"].map(str::to_owned);
     let active = UnitState { load_state: "loaded", active_state: "active", ..UnitState::default() };

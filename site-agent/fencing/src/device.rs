@@ -1,8 +1,8 @@
 //! The configuration of one device: its agent, its nodes and its limits.
 //!
-//! Parameters have the names that existing configurations use. Those that begin with `pcmk_`
-//! describe the device and are handled here. All others go to the agent. A configuration that could
-//! switch off the wrong machine is refused here, before anything runs.
+//! Parameters have the same names as in Pacemaker. Those that begin with `pcmk_` describe the
+//! device and are handled here. All others go to the agent. A configuration that could switch off
+//! the wrong machine is refused here, before anything runs.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -73,7 +73,7 @@ pub struct Device {
     delay_max: Duration,
     /// The maximum number of concurrent commands. `None` means unlimited.
     pub(crate) action_limit: Option<usize>,
-    /// False with `pcmk_reboot_action=off`.
+    /// Whether a reboot switches the outlet on again. False with `pcmk_reboot_action=off`.
     pub(crate) restores_power: bool,
 }
 
@@ -153,7 +153,8 @@ impl Device {
                 return Err(device.parameter_error(&name, reason, "leave it out"));
             }
             match name.as_str() {
-                // These are parsed later, when all parameters that they depend on are known.
+                // The host parameters are parsed after this loop, because `plug_separator` affects
+                // how they are read.
                 "pcmk_host_list" | "pcmk_host_map" => drop(hosts.insert(name, value)),
                 _ => device.set_parameter(name, value)?,
             }
@@ -218,7 +219,8 @@ impl Device {
         if !is_valid_parameter_name(&name) {
             return Err(self.parameter_error(&name, "is not a valid parameter name", "correct it"));
         }
-        // An agent reads a line for each parameter: a second line would be a second parameter.
+        // An agent reads one parameter per line, so a line break in a value would inject another
+        // parameter.
         if value.contains(['\n', '\r', '\0']) {
             return Err(self.parameter_error(
                 &name,
@@ -397,7 +399,8 @@ impl Device {
         self.assign_fixed_plug(&separator)
     }
 
-    /// If the agent's parameters name a plug, it belongs to the device's only node.
+    /// Assigns a plug that is given as an agent parameter, such as `plug=3`, to the device's node.
+    /// Such a parameter is an error unless the device has exactly one node.
     fn assign_fixed_plug(&mut self, separator: &str) -> Result<(), FencingError> {
         let names = match &self.plug_argument {
             PlugArgument::Named(name) => vec![name.clone()],
@@ -442,16 +445,19 @@ impl Device {
 
     /// Empty if the device cannot fence `node`.
     pub(crate) fn outlets_for(self: &Arc<Self>, node: &str) -> Vec<Outlet> {
-        // Gates and SBD apply to all nodes unless they have a host list. They have no plugs.
+        // With a dynamic host list, the node must first be found among the device's plugs.
+        // Heuristic agents and SBD are exempt, because they work for any node and have no plug
+        // list.
         let assigned = !self.hosts.uses_dynamic_list
-            || matches!(self.reliability, OffReliability::Gate | OffReliability::SelfReset);
+            || matches!(self.reliability, OffReliability::Heuristic | OffReliability::SelfReset);
         let outlet = |plug| Outlet { device: Arc::clone(self), plug, is_assigned: assigned };
         self.hosts.plugs_for(node).into_iter().map(outlet).collect()
     }
 
-    /// The timeout covers all attempts together.
+    /// The timeout covers the first attempt at `action` and all retries together.
     pub(crate) fn timeout_for(&self, action: AgentAction) -> Duration {
-        // With multipath storage, a watchdog alone takes a minute or more.
+        // SBD must wait for the victim's watchdog. With multipath storage, that timeout alone can
+        // exceed the usual default of one minute.
         let default =
             if self.is_sbd() && action.cuts_power() { MAX_TIMEOUT } else { DEFAULT_ACTION_TIMEOUT };
         self.action_overrides.get(&action).and_then(|o| o.timeout).unwrap_or(default)

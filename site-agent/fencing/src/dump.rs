@@ -1,6 +1,7 @@
 //! The kdump parameters that a node publishes, and the announcements of its crash kernel.
 //!
-//! `core/job/dump.rs` turns this into a proof. For operators: docs/crash-dumps.md.
+//! `core/job/dump.rs` turns an announcement into a fencing proof. For operators:
+//! docs/crash-dumps.md.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,24 +12,26 @@ use tokio::net::UdpSocket;
 
 use crate::members::{Member, Members};
 
-/// Published by a boot whose crash kernel will announce itself.
+/// A node publishes these parameters once its crash kernel has a key for announcing a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KdumpParameters {
     /// Only this boot's crash kernel has the private key.
     pub public_key: PublicKey,
     /// How long a fencing waits for the first announcement.
     pub grace_period: Duration,
-    /// The crash kernel's minimum uptime for a proof. Until then, writes that the old kernel handed
-    /// to a storage adapter may still arrive.
+    /// A crash counts as a proof only once the crash kernel has run for this long. Until then,
+    /// writes that the old kernel handed to a storage adapter may still arrive.
     pub drain_time: Duration,
     /// How long a dump may make no progress before the power is cut.
     pub stall_timeout: Duration,
-    /// A silent node gets a non-maskable interrupt, which crashes it.
+    /// Whether a node that has announced no crash is sent a non-maskable interrupt before its power
+    /// is cut, so that it crashes and writes a dump.
     pub send_nmi: bool,
 }
 
 impl KdumpParameters {
-    /// An NMI adds a second grace period before the first "off".
+    /// The longest time that a fencing waits for a crash announcement before it cuts the power: one
+    /// grace period, and another one after the NMI if `send_nmi` is set.
     pub fn max_fencing_delay(&self) -> Duration {
         if self.send_nmi { self.grace_period * 2 } else { self.grace_period }
     }
@@ -65,8 +68,8 @@ pub struct CrashState {
     /// [`Member::join_count`] at the first announcement.
     join_count: u32,
     pub(crate) uptime: Duration,
-    written: u64,
-    /// The time of the first announcement, or of the last one in which `written` grew.
+    bytes_written: u64,
+    /// The time of the first announcement, or of the last one in which `bytes_written` grew.
     last_progress_at: Instant,
     has_dump_ended: bool,
 }
@@ -96,8 +99,8 @@ impl Member {
             .then_some(crash)
     }
 
-    /// Falls back to the crash state, because the ring forgets a fenced node's boot while the dump
-    /// is still running.
+    /// Falls back to the parameters saved with the crash, because `boot` is cleared once the node
+    /// counts as fenced, while its crash kernel still sends progress announcements.
     fn kdump_for_boot(&self, id: &str) -> Option<KdumpParameters> {
         let known = self.boot.as_ref().filter(|boot| boot.id == id).and_then(|boot| boot.kdump);
         known.or_else(|| Some(self.crash.as_ref().filter(|crash| crash.boot_id == id)?.kdump))
@@ -117,15 +120,15 @@ impl Member {
                 kdump,
                 join_count: self.join_count,
                 uptime: Duration::ZERO,
-                written: 0,
+                bytes_written: 0,
                 last_progress_at: now,
                 has_dump_ended: false,
             }
         });
         crash.uptime = crash.uptime.max(message.uptime);
         crash.has_dump_ended |= message.stage == DumpStage::Ended;
-        if message.bytes_written > crash.written {
-            (crash.written, crash.last_progress_at) = (message.bytes_written, now);
+        if message.bytes_written > crash.bytes_written {
+            (crash.bytes_written, crash.last_progress_at) = (message.bytes_written, now);
         }
     }
 }
@@ -154,7 +157,8 @@ impl Members {
                     &datagram[..length],
                 );
             }
-            // Signature checks are slow, and a flood must not starve other tasks.
+            // Yield after each datagram: signature checks are slow, so a flood could starve other
+            // tasks.
             tokio::task::yield_now().await;
         }
     }

@@ -1,4 +1,4 @@
-//! Device failures, classified by the operator's remedy.
+//! Failures of fence devices, grouped into kinds by what the operator must do about them.
 
 use std::fmt;
 

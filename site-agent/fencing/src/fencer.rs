@@ -24,12 +24,13 @@ use crate::limits::{MAX_HISTORY_RECORDS, MAX_PENDING_REQUESTS, PROGRESS_CHANNEL_
 use crate::members::{Member, Members};
 use crate::metadata::AgentMetadata;
 use crate::request::{AgentAction, Request};
-use crate::topology::{FencingPlan, Level, Topology};
+use crate::topology::{FencingLevel, FencingPlan, Topology};
 use crate::verdict::{FencingRecord, Outcome, Proof, UnknownReason, Verdict};
 
 #[derive(Clone, Debug, Default)]
-pub struct Settings {
-    /// Some devices unfence a node only if the agent runs on that node.
+pub struct FencerSettings {
+    /// The name of this node. It is needed because some devices unfence a node only if the agent
+    /// runs on that node.
     pub local_node: String,
     pub agent_dirs: AgentDirs,
     pub io_mode: IoMode,
@@ -63,9 +64,9 @@ impl Fencer {
     ///
     /// Fails if a device name is duplicated, there are too many devices, or a level is invalid.
     pub fn new(
-        settings: Settings,
+        settings: FencerSettings,
         devices: Vec<Device>,
-        topology: Vec<Level>,
+        topology: Vec<FencingLevel>,
     ) -> Result<Self, FencingError> {
         let layout = Arc::new(Topology::new(devices, topology)?);
         let now = unix_time();
@@ -90,9 +91,9 @@ impl Fencer {
         Ok(Self { requests, topology: layout, history })
     }
 
-    /// Fences a node, or checks its power state. Returns within the request's timeout. After a
-    /// reboot, the power comes back later. A fencing that has started continues if this future is
-    /// dropped.
+    /// Fences a node, or checks its power state. Returns within the request's timeout. For a
+    /// reboot, it returns once the node is proved off, and the power is restored in the background.
+    /// A fencing that has started continues if this future is dropped.
     pub async fn fence(&self, request: Request) -> Outcome {
         self.request_fencing(request, None).await
     }
@@ -212,7 +213,7 @@ impl Fencer {
 struct Driver {
     dispatcher: Dispatcher,
     members: watch::Receiver<BTreeMap<String, Member>>,
-    settings: Arc<Settings>,
+    settings: Arc<FencerSettings>,
     history: Arc<Mutex<VecDeque<FencingRecord>>>,
     command_tasks: JoinSet<DeviceResponse>,
     command_by_task: HashMap<task::Id, OperationId>,
@@ -286,7 +287,7 @@ impl Driver {
         .await
     }
 
-    /// Queries each distinct agent once, through the first device that uses it.
+    /// Fetches the metadata of each distinct agent once, through the first device that uses it.
     fn prefetch_metadata(&mut self) {
         let mut agents = BTreeMap::new();
         for device in self.dispatcher.devices() {

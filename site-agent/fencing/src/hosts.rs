@@ -171,10 +171,10 @@ fn validate_node_name(node: &str) -> Result<(), HostsError> {
     Err(HostsError::InvalidNode(node.to_owned()))
 }
 
-/// A node has several plugs, such as "2,3", if it has several power supplies.
+/// Splits a value such as "2,3" into plugs. A node has one plug for each of its power supplies.
 pub(crate) fn parse_plugs(text: &str, separator: &str) -> Result<Vec<String>, HostsError> {
     let is_valid = |plug: &str| {
-        // An agent strips trailing blanks and surrounding quotes from each value. The rest could be
+        // Reject surrounding blanks and quotes. An agent may strip them, and what remains could be
         // the name of another machine.
         let is_quote = |c: Option<char>| matches!(c, Some('"' | '\''));
         let bare = plug.trim() == plug && !plug.contains(char::is_control);
@@ -193,8 +193,8 @@ mod tests {
 
     type PlugsByNode = &'static [(&'static str, &'static [&'static str])];
 
-    /// Each map with the plugs that Pacemaker and the agents derive from it. `None` if it must be
-    /// rejected.
+    /// Each `pcmk_host_map` value with the plugs that Pacemaker and the agents derive from it, or
+    /// `None` if Tierce must reject the value.
     const HOST_MAP_CASES: &[(&str, Option<PlugsByNode>)] = &[
         ("n1:1", Some(&[("n1", &["1"])])),
         ("n1:1;N2:2,3", Some(&[("n1", &["1"]), ("n2", &["2", "3"])])),

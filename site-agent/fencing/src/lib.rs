@@ -62,12 +62,12 @@ pub use device::{Agent, Device};
 pub use dump::{CrashState, KdumpParameters};
 pub use error::FencingError;
 pub use failure::{Failure, FailureKind};
-pub use fencer::{Fencer, Settings, progress_channel};
+pub use fencer::{Fencer, FencerSettings, progress_channel};
 pub use io::{Cassette, CassetteError, CassetteKey, IoMode, Recorder, cassette};
 pub use members::{BootInfo, Member, Members, Watchdog};
 pub use metadata::{AgentMetadata, STATUS_AFTER_PARAMETER};
 pub use request::{Action, AgentAction, Delay, Request};
-pub use topology::{FencingPlan, Level, Target, plan_fencings};
+pub use topology::{FencingLevel, FencingPlan, LevelTarget, plan_fencings};
 pub use validate::validate_device;
 pub use verdict::{
     DeviceAttempt, FencingRecord, Observation, Outcome, PowerRestoration, Proof, ResetEvidence,

@@ -1,7 +1,8 @@
 //! The ring's view of the site's nodes, shared with the fencer.
 //!
-//! Power devices do not need it. SBD and kdump prove that one *boot* of a node has ended, so they
-//! need to know which boot ran the node's resources, and its watchdog and kdump parameters.
+//! Fencing through a power device does not need this view. SBD and kdump do, because they prove
+//! that one *boot* of a node has ended. They must know which boot ran the node's resources, and its
+//! watchdog and kdump parameters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -78,15 +79,18 @@ impl FromStr for BootInfo {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// Published since the node last joined. `None` after it has left or was fenced.
+    /// What the node has published about its boot since it last joined. `None` after the node has
+    /// left or was fenced.
     pub boot: Option<BootInfo>,
     pub is_in_ring: bool,
-    /// The SBD disks on which the local node observed this member's writes until the ring lost it.
+    /// The SBD disks on which the local node saw this member's heartbeat advance until the member
+    /// dropped out of the ring. Any other disk might be a stale copy.
     pub written_disks: BTreeSet<String>,
     /// The start of the uninterrupted period in which the local node has been quorate without this
     /// member.
     pub lost_since: Option<Instant>,
-    /// A proof for one boot is void once this count has changed.
+    /// How often the node has joined the ring. If this changes during a fencing, the node may run
+    /// resources again, so a proof about its earlier boot no longer counts.
     pub join_count: u32,
     pub crash: Option<CrashState>,
     /// Set by the fencer to the ID of a boot that is asked to reset itself (diskless SBD).
@@ -94,7 +98,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// `None` if the node's boot is unknown or runs no SBD.
+    /// Returns `None` if the node has not published its `BootInfo`, or does not use SBD.
     pub fn watchdog(&self) -> Option<Watchdog> {
         self.boot.as_ref()?.watchdog
     }
@@ -128,7 +132,7 @@ impl Members {
         });
     }
 
-    /// Returns as soon as the node differs from `known`.
+    /// Returns as soon as the table's entry for `node` differs from `known`.
     pub async fn wait_for_change(&self, node: &str, known: &Member) {
         let differs =
             |members: &BTreeMap<String, Member>| members.get(node).is_some_and(|m| m != known);

@@ -1,7 +1,9 @@
 //! Interprets parameter names and values as shipped fence agents do.
 
 pub(crate) fn is_secret(name: &str) -> bool {
-    // For fence agents, `auth` and `auth_url` name a method and an address. A replay needs both.
+    // Ignore the word "auth", which would otherwise mark a secret. In fence agents, `auth` and
+    // `auth_url` only name a method and an address, and a recording cannot be replayed if they are
+    // masked.
     let parts: Vec<_> = name.split(['_', '-']).filter(|part| *part != "auth").collect();
     tierce_trace::is_secret_key(&parts.join("_"))
 }

@@ -8,7 +8,7 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use tierce_cib::values::parse_exact_duration;
-use tierce_sys::process::Runner;
+use tierce_sys::process::ProgramRunner;
 
 use crate::failure::{Failure, FailureKind};
 use crate::io::Recorder;
@@ -90,7 +90,7 @@ pub enum PowerCommand {
 pub struct Powered(pub bool);
 
 /// Option values, keyed by canonical parameter name.
-pub(crate) struct Options {
+pub(crate) struct AgentOptions {
     program: &'static AgentProgram,
     values: BTreeMap<String, String>,
 }
@@ -107,10 +107,11 @@ impl AgentProgram {
             .find(|parameter| parameter.name == name)
     }
 
-    /// `open` builds the function that sends commands to the BMC. It also runs for `validate-all`.
+    /// Runs the whole agent program. `open` checks the options and returns the function that sends
+    /// commands to the BMC. `open` must not contact the BMC, because `validate-all` calls it too.
     pub(crate) fn run_bmc_agent<O>(
         &'static self,
-        open: impl Fn(&Options) -> Result<O, Failure>,
+        open: impl Fn(&AgentOptions) -> Result<O, Failure>,
     ) -> ExitCode
     where
         O: FnMut(PowerCommand, &Recorder) -> Result<Powered, Failure>,
@@ -134,10 +135,11 @@ impl AgentProgram {
         })
     }
 
-    /// `handle_action` runs every action but `metadata`, and returns the exit code.
+    /// Runs the agent program: handles `--help` and the `metadata` action, and prints any failure.
+    /// Every other action goes to `handle_action`, which returns the exit code.
     pub(crate) fn run(
         &'static self,
-        handle_action: impl Fn(&Options) -> Result<u8, Failure>,
+        handle_action: impl Fn(&AgentOptions) -> Result<u8, Failure>,
     ) -> ExitCode {
         let mut arguments = std::env::args_os().skip(1).peekable();
         let is_interactive = arguments.peek().is_none() && std::io::stdin().is_terminal();
@@ -167,7 +169,7 @@ impl AgentProgram {
         }
     }
 
-    fn read_options(&'static self) -> Result<Options, Failure> {
+    fn read_options(&'static self) -> Result<AgentOptions, Failure> {
         let arguments: Vec<String> = std::env::args().skip(1).collect();
         if !arguments.is_empty() {
             return self.parse_arguments(&arguments);
@@ -178,17 +180,21 @@ impl AgentProgram {
         Ok(self.parse_lines(&text))
     }
 
-    /// If a name repeats, the last one counts. Unknown names from later versions are ignored.
-    pub(crate) fn parse_lines(&'static self, text: &str) -> Options {
+    /// Parses `name=value` lines. If a name is repeated, the last value counts. Unknown names are
+    /// no error, because a cluster manager may pass options that this agent does not know.
+    pub(crate) fn parse_lines(&'static self, text: &str) -> AgentOptions {
         let lines = text.lines().map(str::trim_start).filter(|line| !line.starts_with('#'));
         let pairs = lines.filter_map(|line| line.split_once('='));
         let values = pairs
             .map(|(name, value)| (canonical_parameter_name(name), strip_quotes(value)))
             .collect();
-        Options { program: self, values }
+        AgentOptions { program: self, values }
     }
 
-    pub(crate) fn parse_arguments(&'static self, arguments: &[String]) -> Result<Options, Failure> {
+    pub(crate) fn parse_arguments(
+        &'static self,
+        arguments: &[String],
+    ) -> Result<AgentOptions, Failure> {
         let mut values = BTreeMap::new();
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
@@ -206,7 +212,7 @@ impl AgentProgram {
             }
             values.insert(canonical_parameter_name(name), value);
         }
-        Ok(Options { program: self, values })
+        Ok(AgentOptions { program: self, values })
     }
 
     fn format_help(&self) -> String {
@@ -257,7 +263,7 @@ impl AgentProgram {
     }
 }
 
-impl Options {
+impl AgentOptions {
     /// Refuses a value that does not have the type of its parameter.
     pub(crate) fn validate(self) -> Result<Self, Failure> {
         for &Parameter { name, content_type, .. } in
@@ -319,8 +325,10 @@ impl Options {
             return Ok(self.get("password").to_owned());
         }
         let failed = |message: String| Failure::new(FailureKind::Credentials, message);
-        // The fencer's timeout ends this agent together with the script.
-        let out = Runner::foreground(Duration::MAX).blocking_output(&mut Command::new(script));
+        // The script needs no timeout of its own, because the fencer kills this agent's whole
+        // process group when the command times out.
+        let out =
+            ProgramRunner::foreground(Duration::MAX).blocking_output(&mut Command::new(script));
         let out = out.map_err(|e| failed(format!("{script}: {e}")))?;
         if !out.status.success() {
             return Err(failed(format!("{script} failed")));
@@ -348,7 +356,7 @@ fn strip_quotes(value: &str) -> String {
 
 /// Returns the exit code: 2 if `status` finds the power off, otherwise 0.
 fn run_bmc_action(
-    options: &Options,
+    options: &AgentOptions,
     mut execute: impl FnMut(PowerCommand) -> Result<Powered, Failure>,
 ) -> Result<u8, Failure> {
     let action = options.get("action");
@@ -379,7 +387,8 @@ fn run_bmc_action(
         }
         _ => {
             execute(PowerCommand::Off)?;
-            // The machine was off, which is the point of a reboot. A failure now is only reported.
+            // The machine is now off, so the fencing has succeeded. A failure to switch it on again
+            // is only a warning.
             if let Err(failure) = execute(PowerCommand::On) {
                 eprintln!(
                     "WARNING: the machine was switched off, but could not be switched on again: {}",

@@ -3,9 +3,9 @@
 //! Some agents report "off" only for a machine that is off. Others report it for every state but
 //! "on". That includes a suspended guest that may resume at any moment, and an outlet whose state
 //! the device does not know. Some agents never touch the machine at all. The FenceAgentAPI does not
-//! distinguish them, so this table does. It is based on the code of Debian's fence-agents 4.12.
-//! tests/devices/known.toml has the source of each doubt, and the simulator checks the two against
-//! each other: docs/fence-simulator.md.
+//! distinguish these kinds, so `KNOWN_AGENTS` does, based on the code of Debian's fence-agents
+//! 4.12. tests/devices/known.toml has the evidence against each unreliable agent, and the fence
+//! simulator checks that file against `KNOWN_AGENTS` (see docs/fence-simulator.md).
 
 use std::collections::BTreeMap;
 
@@ -16,17 +16,19 @@ use crate::parameter;
 pub(crate) enum OffReliability {
     /// The agent reports "off" only if the machine is off, whoever switched it.
     Reliable,
-    /// The agent also reports "off" for the described live state. Its "off" counts only after it
-    /// has switched a running machine off.
+    /// The agent also reports "off" for a machine that is still alive, in the state that the string
+    /// describes. Its "off" counts only after it has switched a running machine off.
     Ambiguous(&'static str),
-    /// Like `Ambiguous`, but an outlet that appears off can be switched on briefly to observe it
-    /// going off. A suspended machine would resume instead.
+    /// Like `Ambiguous`, for a power outlet. If the outlet already appears off, the fencer switches
+    /// it on and off again to get a proof. That is not done for `Ambiguous` agents, because "on"
+    /// would resume a suspended machine.
     AmbiguousOutlet(&'static str),
     /// The agent does not switch the machine. It must succeed, but other devices provide the
     /// level's proof.
     Auxiliary,
-    /// Like `Auxiliary`, and nothing else in the level runs until this agent has succeeded.
-    Gate,
+    /// A `fence_heuristics_*` agent. It switches nothing, and only decides whether this node may
+    /// fence. The level's other devices wait until it has succeeded.
+    Heuristic,
     /// The node resets itself through SBD. The agent provides the proof, without a status check.
     SelfReset,
     /// The way in which the agent reads the power state has not been reviewed.
@@ -137,9 +139,9 @@ const KNOWN_AGENTS: &[(&str, OffReliability)] = &[
     ("fence_zvmip", OffReliability::Reliable),
 ];
 
-/// The `list` of these agents crashes, shows other names than `plug` takes, or fails for more than
-/// 1,000 guests. So it cannot confirm a plug. It does not have to: each of them fails for a plug
-/// that its device does not have.
+/// These agents' `list` action cannot confirm that a plug exists: it crashes, prints names that
+/// differ from the `plug` values, or fails above 1,000 guests. Skipping that check is safe, because
+/// each of these agents fails for a plug that its device does not have.
 const AGENTS_WITH_UNUSABLE_LIST: &[&str] = &[
     "fence_cdu",
     "fence_cisco_ucs",
@@ -159,7 +161,7 @@ impl OffReliability {
     pub(crate) fn for_agent(agent: &Agent, parameters: &BTreeMap<String, String>) -> Self {
         let Agent::Fence(name) = agent else { return Self::Unknown };
         if name.starts_with("fence_heuristics_") {
-            return Self::Gate;
+            return Self::Heuristic;
         }
         let index = KNOWN_AGENTS.binary_search_by_key(&name.as_str(), |(agent, _)| agent);
         match index.map_or(Self::Unknown, |index| KNOWN_AGENTS[index].1) {
@@ -170,8 +172,8 @@ impl OffReliability {
         }
     }
 
-    pub(crate) fn can_prove(self) -> bool {
-        !matches!(self, Self::Auxiliary | Self::Gate)
+    pub(crate) fn can_prove_off(self) -> bool {
+        !matches!(self, Self::Auxiliary | Self::Heuristic)
     }
 }
 
@@ -215,7 +217,7 @@ mod tests {
             OffReliability::for_agent(&Agent::External("ssh".to_owned()), &BTreeMap::new()),
             OffReliability::Unknown
         );
-        assert_eq!(reliability_of("fence_heuristics_ping", &[]), OffReliability::Gate);
+        assert_eq!(reliability_of("fence_heuristics_ping", &[]), OffReliability::Heuristic);
         assert_eq!(
             reliability_of("fence_hpblade", &[("missing-as-off", "0")]),
             OffReliability::Reliable

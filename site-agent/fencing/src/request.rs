@@ -14,7 +14,8 @@ pub enum Action {
     /// power to return.
     Reboot,
     On,
-    /// Restores a joining node's access on each fabric device.
+    /// Restores a joining node's access to storage or the network, on each device that can cut it
+    /// off.
     Unfence,
     /// Only reads the power state.
     Status,
@@ -32,12 +33,14 @@ impl fmt::Display for Action {
     }
 }
 
-/// The delay before the first command, so that one of two nodes that fence each other wins.
+/// The delay before the first command. If two nodes fence each other, different delays let one of
+/// them survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delay {
     /// The devices' configured delay plus this much (`priority-fencing-delay`).
     ConfiguredPlus(Duration),
-    /// Skips the devices' delay too. For a target that cannot fence the local node.
+    /// No delay at all, even if the devices configure one. Use this if the target cannot fence the
+    /// local node in return.
     None,
 }
 
@@ -73,7 +76,8 @@ pub enum AgentAction {
     Status,
     Off,
     On,
-    /// Off and on in one command, without a check. Only for devices that cannot report the power.
+    /// Off and on in one command. Used only for SBD and for agents that cannot report the power
+    /// state.
     Reboot,
     /// Send a non-maskable interrupt, which crashes the machine's kernel.
     Diag,

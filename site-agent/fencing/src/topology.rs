@@ -12,10 +12,10 @@ use crate::error::FencingError;
 use crate::limits::{MAX_DEVICES, MAX_LEVEL, MAX_NAME_LEN};
 use crate::reliability::OffReliability;
 
-/// The nodes to which a level applies. The code that reads the cluster's configuration converts
-/// levels by node attribute into levels by node.
+/// The nodes to which a level applies. Pacemaker's targeting by node attribute has no variant,
+/// because the caller expands it into one `Node` level for each matching node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Target {
+pub enum LevelTarget {
     Node(String),
     /// Every node that has no levels of its own and whose whole name matches this regular
     /// expression.
@@ -24,8 +24,8 @@ pub enum Target {
 
 /// One level of a fencing topology. All of its devices must succeed, or the next level is tried.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Level {
-    pub target: Target,
+pub struct FencingLevel {
+    pub target: LevelTarget,
     /// From 1 to 9. Lower levels are tried first.
     pub index: u8,
     pub devices: Vec<String>,
@@ -36,8 +36,9 @@ pub struct Level {
 pub struct FencingPlan {
     /// The (device, plug) pairs of each level. Empty if no device can fence the node.
     pub levels: Vec<Vec<(String, String)>>,
-    /// False if the levels contain only gates and auxiliary agents.
-    pub can_prove: bool,
+    /// False if no level has a device that can prove that the node is off. Heuristic and auxiliary
+    /// agents cannot.
+    pub can_prove_off: bool,
     pub min_delay: Duration,
     pub max_delay: Duration,
 }
@@ -80,7 +81,7 @@ struct PatternLevels {
 /// Fails if a device name is duplicated, there are too many devices, or a level is invalid.
 pub fn plan_fencings(
     devices: Vec<Device>,
-    levels: Vec<Level>,
+    levels: Vec<FencingLevel>,
     nodes: &[&str],
 ) -> Result<Vec<FencingPlan>, FencingError> {
     let topology = Topology::new(devices, levels)?;
@@ -88,7 +89,10 @@ pub fn plan_fencings(
 }
 
 impl Topology {
-    pub(crate) fn new(devices: Vec<Device>, levels: Vec<Level>) -> Result<Self, FencingError> {
+    pub(crate) fn new(
+        devices: Vec<Device>,
+        levels: Vec<FencingLevel>,
+    ) -> Result<Self, FencingError> {
         let error = |reason: String| Err(FencingError::InvalidConfiguration { reason });
         if devices.len() > MAX_DEVICES {
             return error(format!("more than {MAX_DEVICES} fence devices"));
@@ -106,8 +110,8 @@ impl Topology {
         Ok(topology)
     }
 
-    fn add_level(&mut self, level: &Level) -> Result<(), FencingError> {
-        let (Target::Node(target) | Target::Pattern(target)) = &level.target;
+    fn add_level(&mut self, level: &FencingLevel) -> Result<(), FencingError> {
+        let (LevelTarget::Node(target) | LevelTarget::Pattern(target)) = &level.target;
         let error = |reason: String| {
             let target = target.chars().take(MAX_NAME_LEN).collect();
             FencingError::InvalidLevel { level: level.index, target, reason }
@@ -123,8 +127,8 @@ impl Topology {
             return Err(error("it has no device".to_owned()));
         }
         let levels = match &level.target {
-            Target::Node(node) => self.levels_by_node.entry(node.to_lowercase()).or_default(),
-            Target::Pattern(text) => {
+            LevelTarget::Node(node) => self.levels_by_node.entry(node.to_lowercase()).or_default(),
+            LevelTarget::Pattern(text) => {
                 let known = self.patterns.iter().position(|pattern| pattern.pattern == *text);
                 let index = known.unwrap_or(self.patterns.len());
                 if known.is_none() {
@@ -164,8 +168,8 @@ impl Topology {
             let level_outlets = |devices: &Vec<Arc<Device>>| {
                 let outlets: Vec<_> =
                     devices.iter().map(|device| device.outlets_for(node)).collect();
-                // A device that does not cover this node makes the level incomplete, and the node
-                // might keep running.
+                // Skip a level if one of its devices has no outlet for this node. Switching only
+                // the other devices might leave the node running.
                 let is_complete = outlets.iter().all(|outlets| !outlets.is_empty());
                 is_complete.then(|| outlets.concat())
             };
@@ -173,9 +177,9 @@ impl Topology {
         }
         let mut levels =
             self.devices.iter().map(|device| device.outlets_for(node)).collect::<Vec<_>>();
-        // A gate applies only to a level in which it is configured.
-        let is_gate = |outlet: &Outlet| outlet.device.reliability == OffReliability::Gate;
-        levels.retain(|outlets| outlets.first().is_some_and(|first| !is_gate(first)));
+        // A heuristic agent switches nothing, so it does not get a level of its own.
+        let is_heuristic = |outlet: &Outlet| outlet.device.reliability == OffReliability::Heuristic;
+        levels.retain(|outlets| outlets.first().is_some_and(|first| !is_heuristic(first)));
         levels.sort_by_key(|outlets| (outlets[0].device.is_sbd(), !outlets[0].is_assigned));
         levels
     }
@@ -191,7 +195,10 @@ impl Topology {
         FencingPlan {
             min_delay,
             max_delay,
-            can_prove: levels.iter().flatten().any(|outlet| outlet.device.reliability.can_prove()),
+            can_prove_off: levels
+                .iter()
+                .flatten()
+                .any(|outlet| outlet.device.reliability.can_prove_off()),
             levels: levels.iter().map(|level| level.iter().map(named).collect()).collect(),
         }
     }
@@ -210,12 +217,12 @@ mod tests {
         Device::new(name, "fence_x", [("pcmk_host_list", nodes)]).unwrap()
     }
 
-    fn new_level(target: Target, index: u8, devices: &[&str]) -> Level {
-        Level { target, index, devices: devices.iter().map(|d| (*d).to_owned()).collect() }
+    fn new_level(target: LevelTarget, index: u8, devices: &[&str]) -> FencingLevel {
+        FencingLevel { target, index, devices: devices.iter().map(|d| (*d).to_owned()).collect() }
     }
 
-    fn node_target(name: &str) -> Target {
-        Target::Node(name.to_owned())
+    fn node_target(name: &str) -> LevelTarget {
+        LevelTarget::Node(name.to_owned())
     }
 
     fn device_names_by_level(topology: &Topology, node: &str) -> Vec<Vec<String>> {
@@ -230,7 +237,7 @@ mod tests {
             device_for_nodes("b", "n1 n2"),
             device_for_nodes("c", "n1 n2"),
         ];
-        let pattern = Target::Pattern("n[0-9]+".to_owned());
+        let pattern = LevelTarget::Pattern("n[0-9]+".to_owned());
         let levels = vec![
             new_level(node_target("n1"), 2, &["c"]),
             new_level(node_target("n1"), 1, &["a", "b"]),
@@ -286,7 +293,7 @@ mod tests {
             new_level(node_target("n1"), 10, &["a"]),
             new_level(node_target("n1"), 1, &["b"]),
             new_level(node_target("n1"), 1, &[]),
-            new_level(Target::Pattern("(".to_owned()), 1, &["a"]),
+            new_level(LevelTarget::Pattern("(".to_owned()), 1, &["a"]),
         ] {
             assert!(
                 Topology::new(vec![device_for_nodes("a", "n1")], vec![invalid.clone()]).is_err(),

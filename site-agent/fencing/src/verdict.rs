@@ -50,7 +50,7 @@ pub enum Proof {
     Crashed {
         /// The `boot_id` of the kernel that has crashed.
         boot_id: String,
-        /// Measured from the request.
+        /// The time from the fencing request to this proof.
         elapsed_ms: u64,
     },
     /// An operator has confirmed that the node is off.
@@ -93,7 +93,8 @@ impl fmt::Display for Proof {
 pub enum ResetEvidence {
     /// The node acknowledged the pill.
     Answered,
-    /// The node's watchdog was armed, and the pill stayed in its mailbox.
+    /// The node's watchdog was armed, and the poison pill stayed unanswered for so long that the
+    /// watchdog must have fired.
     Silent,
     /// A later boot of the node uses the disks.
     Rebooted,
@@ -142,7 +143,7 @@ impl fmt::Display for ResetProof {
 pub struct Observation {
     pub device: String,
     pub plug: String,
-    /// Measured from the request.
+    /// The time since the fencing was requested.
     pub elapsed_ms: u64,
 }
 
@@ -253,7 +254,8 @@ pub enum PowerRestoration {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct FencingRecord {
-    /// Also includes the attempts after the verdict.
+    /// Unlike the outcome that the requester got, this also lists the attempts after the verdict,
+    /// such as restoring the power.
     pub outcome: Outcome,
     pub reason: String,
     pub power_restoration: PowerRestoration,

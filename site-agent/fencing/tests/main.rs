@@ -1,4 +1,5 @@
-//! Fence agents, Debian's and ours, that switch real machines off.
+//! Integration tests of Debian's and Tierce's fence agents, against BMC simulators, recordings and
+//! shared disks.
 #![allow(clippy::unwrap_used, unreachable_pub)] // all of it is test code
 
 mod common;

@@ -9,11 +9,11 @@ use crate::common::{
     may_run_ipmi, timed,
 };
 use tierce_fencing::ipmi::{
-    CipherSuite, PowerCommand, Powered, Privilege, Target, UdpNetwork, execute,
+    CipherSuite, IpmiTarget, PowerCommand, Powered, Privilege, UdpNetwork, execute,
 };
 use tierce_fencing::{
-    Action, AgentDirs, Cassette, Device, FailureKind, Fencer, Outcome, PowerRestoration, Recorder,
-    Request, Settings, Verdict,
+    Action, AgentDirs, Cassette, Device, FailureKind, Fencer, FencerSettings, Outcome,
+    PowerRestoration, Recorder, Request, Verdict,
 };
 use tierce_rig::net::Namespace;
 
@@ -32,8 +32,11 @@ fn native_device(name: &str, overrides: &[(&str, &str)]) -> Device {
 fn native_fencer(devices: Vec<Device>) -> Fencer {
     let program = Path::new(env!("CARGO_BIN_EXE_fence_tierce_ipmi"));
     let dirs = AgentDirs { fence_agents: program.parent().unwrap().into(), ..AgentDirs::default() };
-    let settings =
-        Settings { local_node: "here".to_owned(), agent_dirs: dirs, ..Settings::default() };
+    let settings = FencerSettings {
+        local_node: "here".to_owned(),
+        agent_dirs: dirs,
+        ..FencerSettings::default()
+    };
     Fencer::new(settings, devices, vec![]).unwrap()
 }
 
@@ -117,7 +120,7 @@ fn measure_agent_seconds(network: &Namespace, program: &Path, input: &str) -> f6
     started_at.elapsed().as_secs_f64()
 }
 
-/// The native agent is only worth having if it is much faster: at least three times.
+/// Speed is a reason for having the native agent, so it must be at least three times as fast.
 #[test]
 fn native_agent_is_faster_than_fence_ipmilan() {
     if !may_run_ipmi() {
@@ -131,7 +134,8 @@ fn native_agent_is_faster_than_fence_ipmilan() {
         format!("ip=127.0.0.1\\nusername=ipmiusr\\npassword={PASSWORD}\\nlanplus=1\\ncipher=3\\n");
     let mut off = [Vec::new(), Vec::new()];
     let mut status = [Vec::new(), Vec::new()];
-    // `fence_ipmilan` takes seconds, and one round is enough for a difference of this size.
+    // Measure `fence_ipmilan` only once, because it takes seconds and the expected difference far
+    // exceeds the noise.
     for (index, (program, rounds)) in [(&native, 3), (&shipped, 1)].into_iter().enumerate() {
         for _ in 0..rounds {
             status[index].push(measure_agent_seconds(
@@ -166,7 +170,7 @@ fn bmc_recording_contains_no_secrets() {
     }
     let network = management_network();
     let node = BmcNode::new("n1", &network);
-    let target = Target {
+    let target = IpmiTarget {
         user: "ipmiusr".to_owned(),
         password: PASSWORD.to_owned(),
         privilege: Privilege::Operator,

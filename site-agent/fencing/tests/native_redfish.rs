@@ -9,10 +9,11 @@ use crate::common::{
     WAIT_TIMEOUT, block_on_in_namespace, has_root_and_programs, management_network,
 };
 use tierce_fencing::redfish::{
-    CertificateTrust, HttpsService, PowerCommand, Powered, Target, execute,
+    CertificateTrust, HttpsService, PowerCommand, Powered, RedfishTarget, execute,
 };
 use tierce_fencing::{
-    Action, AgentDirs, Cassette, Device, FailureKind, Fencer, Recorder, Request, Settings, Verdict,
+    Action, AgentDirs, Cassette, Device, FailureKind, Fencer, FencerSettings, Recorder, Request,
+    Verdict,
 };
 use tierce_rig::net::Namespace;
 use tierce_rig::poll_until;
@@ -23,7 +24,7 @@ const SYSTEM_UUIDS: [&str; 2] =
 /// Creates a Python virtual environment on first use, and returns its `bin` directory.
 fn install_emulator() -> PathBuf {
     let home = Path::new(env!("CARGO_TARGET_TMPDIR")).join("sushy");
-    // Tests run in parallel, and only one may install.
+    // Hold a file lock, so that parallel tests do not install into the same directory at once.
     let lock = std::fs::File::create(home.with_extension("lock")).unwrap();
     lock.lock().unwrap();
     if !home.join("ready").exists() {
@@ -38,7 +39,7 @@ fn install_emulator() -> PathBuf {
     home.join("bin")
 }
 
-/// Serves one or two systems. The process is killed on drop.
+/// A running `sushy-emulator` with one or two fake machines. The process is killed on drop.
 struct RedfishEmulator {
     process: Child,
     dir: tempfile::TempDir,
@@ -118,8 +119,11 @@ fn redfish_device(overrides: &[(&str, &str)]) -> Device {
 fn native_fencer(device: Device) -> Fencer {
     let program = Path::new(env!("CARGO_BIN_EXE_fence_tierce_redfish"));
     let dirs = AgentDirs { fence_agents: program.parent().unwrap().into(), ..AgentDirs::default() };
-    let settings =
-        Settings { local_node: "here".to_owned(), agent_dirs: dirs, ..Settings::default() };
+    let settings = FencerSettings {
+        local_node: "here".to_owned(),
+        agent_dirs: dirs,
+        ..FencerSettings::default()
+    };
     Fencer::new(settings, vec![device], vec![]).unwrap()
 }
 
@@ -170,7 +174,8 @@ fn sole_system_is_discovered_and_recorded_without_secrets() {
     let network = management_network();
     let service = RedfishEmulator::start(&network, 1);
     let recorder = Recorder::new();
-    let target = Target { power_timeout: Duration::from_secs(10), ..Target::default() };
+    let target =
+        RedfishTarget { power_timeout: Duration::from_secs(10), ..RedfishTarget::default() };
     let run_command = |command| {
         let send = || {
             let trust = CertificateTrust::CaFile(service.certificate_path());

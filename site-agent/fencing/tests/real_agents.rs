@@ -1,4 +1,5 @@
-//! Debian's fence agents, unmodified, on real machines: power-off by a real BMC ends every process.
+//! Tests the fencer with Debian's unmodified fence agents. Most tests use a simulated BMC whose
+//! power-off kills every process of a test machine.
 
 use std::path::Path;
 use std::time::Duration;
@@ -118,7 +119,8 @@ fn second_level_runs_when_first_hangs() {
     });
 }
 
-/// With SNMP v2c, `fence_ifmib` reports a missing row as "Already OFF", because it is not "on".
+/// For a switch port that does not exist, `fence_ifmib` reports "Already OFF" under SNMP v2c. The
+/// fencer must not accept that as a proof.
 #[test]
 fn nonexistent_snmp_plug_yields_no_proof() {
     if !has_root_and_programs(&["/usr/sbin/snmpd", "/usr/bin/snmpget", "/usr/sbin/fence_ifmib"]) {
@@ -197,9 +199,10 @@ fn heartbeat_plugin_needs_second_device_for_proof() {
     });
 }
 
-/// Debian's `fence_heuristics_ping` only tests the local node's connectivity.
+/// `fence_heuristics_ping` switches nothing. If its ping fails, the local node may be the isolated
+/// one, so the BMC in the same level must not be used.
 #[test]
-fn failed_ping_gate_blocks_its_level() {
+fn failed_ping_heuristic_blocks_its_level() {
     if !may_run_ipmi() || !has_root_and_programs(&["/usr/sbin/fence_heuristics_ping", "/bin/ping"])
     {
         return;
@@ -209,9 +212,9 @@ fn failed_ping_gate_blocks_its_level() {
     let fencer = |target| {
         let once = [("ping_count", "1"), ("ping_good_count", "1"), ("pcmk_off_retries", "1")];
         let parameters = once.into_iter().chain([("ping_targets", target)]);
-        let gate = Device::new("gate", "fence_heuristics_ping", parameters).unwrap();
+        let heuristic = Device::new("gate", "fence_heuristics_ping", parameters).unwrap();
         live_fencer(
-            vec![node.ipmilan_device("bmc", &[]), gate],
+            vec![node.ipmilan_device("bmc", &[]), heuristic],
             vec![node_level("n1", 1, &["bmc", "gate"])],
         )
     };
@@ -267,7 +270,8 @@ fn shipped_agent_can_be_recorded_and_replayed() {
             assert_eq!(outcome.verdict.proof().is_some(), !lies, "{outcome:#?}");
         });
         let text = recorder.cassette().to_json();
-        // Unit tests replay the whole fencing, on virtual time.
+        // Replay only one status request here. The unit tests in `src/core/tests.rs` replay the
+        // whole fencing.
         let status = tierce_replay::CassettePlayer::new(&text, [])
             .replay_program("bmc status n1", false)
             .expect(&text);

@@ -5,21 +5,21 @@ use std::net::UdpSocket;
 use std::process::Command;
 use std::time::Duration;
 
-use tierce_fencing::ipmi::{CipherSuite, PowerCommand, Powered, Privilege, Target, execute};
+use tierce_fencing::ipmi::{CipherSuite, IpmiTarget, PowerCommand, Powered, Privilege, execute};
 use tierce_fencing::{Failure, FailureKind};
 use tierce_replay::Fault;
 use tierce_replay::ipmi::{Bmc, ReplayNetwork};
 use tierce_tests::skip::has_programs;
 
-/// Recorded from OpenIPMI's simulator by tests/native_ipmi.rs. The lying BMC reports success
-/// without switching.
+/// Both cassettes were recorded from OpenIPMI's simulator by tests/native_ipmi.rs. The working BMC
+/// cuts the power, and the lying BMC reports success without doing so.
 const WORKING_BMC_CASSETTE: &str = include_str!("cassettes/ipmi-obeys.json");
 const LYING_BMC_CASSETTE: &str = include_str!("cassettes/ipmi-lies.json");
 
 const GUID: [u8; 16] = *b"the right server";
 
-fn sample_target() -> Target {
-    Target {
+fn sample_target() -> IpmiTarget {
+    IpmiTarget {
         user: "fence".to_owned(),
         password: "hunter2".to_owned(),
         privilege: Privilege::Operator,
@@ -32,7 +32,7 @@ fn sample_target() -> Target {
 
 fn replay_power_off(
     text: &str,
-    target: &Target,
+    target: &IpmiTarget,
     faults: &[(usize, Fault)],
 ) -> Result<Powered, Failure> {
     let mut network = ReplayNetwork::new(text, ("fence", "hunter2"), GUID, faults.iter().copied());
@@ -50,17 +50,17 @@ fn power_off_requires_credentials_guid_and_power_change() {
         failure_kind(&replay_power_off(LYING_BMC_CASSETTE, &sample_target(), &[])),
         FailureKind::VerifyFailed
     );
-    let wrong = Target { password: "hunter3".to_owned(), ..sample_target() };
+    let wrong = IpmiTarget { password: "hunter3".to_owned(), ..sample_target() };
     assert_eq!(
         failure_kind(&replay_power_off(WORKING_BMC_CASSETTE, &wrong, &[])),
         FailureKind::Credentials
     );
-    let unknown = Target { user: "root".to_owned(), ..sample_target() };
+    let unknown = IpmiTarget { user: "root".to_owned(), ..sample_target() };
     assert_eq!(
         failure_kind(&replay_power_off(WORKING_BMC_CASSETTE, &unknown, &[])),
         FailureKind::Credentials
     );
-    let other = Target { expected_guid: Some([1; 16]), ..sample_target() };
+    let other = IpmiTarget { expected_guid: Some([1; 16]), ..sample_target() };
     assert_eq!(
         failure_kind(&replay_power_off(WORKING_BMC_CASSETTE, &other, &[])),
         FailureKind::NoSuchPlug
@@ -111,10 +111,11 @@ fn decode_fault(kind: u8, offset: u8, byte: u8) -> Fault {
     }
 }
 
-/// The faults include responses from another machine that is powered off.
+/// Besides damaged datagrams, the injected faults include responses from another machine that
+/// really is off.
 #[test]
 fn corrupted_datagrams_never_report_running_machine_off() {
-    let target = Target { power_timeout: Duration::from_millis(200), ..sample_target() };
+    let target = IpmiTarget { power_timeout: Duration::from_millis(200), ..sample_target() };
     bolero::check!().with_type::<Vec<(u8, u8, u8, u8)>>().for_each(|script| {
         let faults = script.iter().map(|(n, k, offset, byte)| {
             (1 + usize::from(n % 64), decode_fault(*k, *offset, *byte))
@@ -137,8 +138,8 @@ fn corrupted_datagrams_never_report_running_machine_off() {
     }
 }
 
-/// The client was written against OpenIPMI's simulator, which lacks suite 17. This test validates
-/// the replayed BMC in both suites, and the other tests validate the client against that BMC.
+/// OpenIPMI's simulator lacks cipher suite 17, so the client's suite 17 is tested only against the
+/// replayed BMC. This test checks that BMC against an independent implementation.
 #[test]
 fn ipmitool_accepts_replayed_bmc_in_both_cipher_suites() {
     if !has_programs(&["ipmitool"]) {

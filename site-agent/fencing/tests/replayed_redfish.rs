@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tierce_fencing::redfish::{PowerCommand, Powered, Target, execute};
+use tierce_fencing::redfish::{PowerCommand, Powered, RedfishTarget, execute};
 use tierce_fencing::{Failure, FailureKind};
 use tierce_replay::redfish::ReplayService;
 use tierce_replay::{CassettePlayer, Fault};
@@ -18,7 +18,7 @@ const SYSTEM_PATH: &str = "/redfish/v1/Systems/11111111-0000-4000-8000-000000000
 
 fn replay_power_off(
     text: &str,
-    target: &Target,
+    target: &RedfishTarget,
     faults: &[(usize, Fault)],
 ) -> Result<Powered, Failure> {
     let player = CassettePlayer::new(text, faults.iter().copied());
@@ -26,8 +26,8 @@ fn replay_power_off(
     execute(&mut service, target, PowerCommand::Off, None)
 }
 
-fn sample_target() -> Target {
-    Target {
+fn sample_target() -> RedfishTarget {
+    RedfishTarget {
         system_path: Some(SYSTEM_PATH.to_owned()),
         expected_guid: None,
         power_timeout: Duration::from_secs(3),
@@ -49,7 +49,7 @@ fn power_off_requires_matching_system_and_power_change() {
     assert_eq!(
         kind(replay_power_off(
             WORKING_SERVICE_CASSETTE,
-            &Target { expected_guid: guid, ..sample_target() },
+            &RedfishTarget { expected_guid: guid, ..sample_target() },
             &[]
         )),
         FailureKind::NoSuchPlug
@@ -58,7 +58,7 @@ fn power_off_requires_matching_system_and_power_change() {
     assert_eq!(
         kind(replay_power_off(
             WORKING_SERVICE_CASSETTE,
-            &Target { system_path: system, ..sample_target() },
+            &RedfishTarget { system_path: system, ..sample_target() },
             &[]
         )),
         FailureKind::NoSuchPlug
@@ -83,7 +83,8 @@ fn nmi_is_sent_only_if_system_supports_it() {
     );
 }
 
-/// The faults include responses about another system.
+/// Besides lost, late and damaged responses, the injected faults include responses about another
+/// system.
 #[test]
 fn corrupted_responses_never_report_running_system_off() {
     let cassette = lying_service_cassette();

@@ -66,7 +66,8 @@ impl GuardClient {
         Ok(Self { fd, last_seq: 0 })
     }
 
-    /// Must be the first request. `margin` is the watchdog margin W.
+    /// Must be the first request. `margin` is how long before a lease deadline the guard takes its
+    /// last resort.
     ///
     /// # Errors
     ///
@@ -145,7 +146,8 @@ impl GuardClient {
         self.send_request(|seq| Ok(Frame::encode_pin_lease(seq, ticket, term)))
     }
 
-    /// Confirms that the dependents have stopped. Returns the last sequence number.
+    /// Tells the guard that the services of these tickets have stopped. Sends one packet per
+    /// `MAX_BATCH_ENTRIES` tickets, and returns the last sequence number.
     ///
     /// # Errors
     ///
@@ -188,7 +190,8 @@ impl GuardClient {
         &mut self,
         build: impl FnOnce(u32) -> Result<Frame, WireError>,
     ) -> Result<u32, ClientError> {
-        let seq = if self.last_seq == u32::MAX { 1 } else { self.last_seq + 1 }; // 0 marks events
+        // Skip 0 when wrapping around, because unsolicited events carry that sequence number.
+        let seq = if self.last_seq == u32::MAX { 1 } else { self.last_seq + 1 };
         let frame = build(seq)?;
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
         match send(self.fd.as_raw_fd(), frame.as_bytes(), flags) {

@@ -8,7 +8,9 @@
 mod expiry;
 mod inherit;
 
-use crate::core::{BootTime, Effect, Guard, Input, InputOutcome, Report, Slot, Term, Ticket};
+use crate::core::{
+    BootTime, Effect, Guard, GuardReport, Input, InputOutcome, Term, Ticket, TicketSlot,
+};
 use crate::last_resort::{LastResort, LastResortError, ProcessGroup};
 use crate::limits::{MAX_CLIENTS, MAX_PACKET_BYTES, MAX_PACKETS_PER_POLL, MAX_PROCESS_GROUPS};
 use crate::log::Log;
@@ -95,11 +97,12 @@ pub struct Daemon {
     guard: Guard,
     stop_runner: StopRunner,
     last_resort: Box<dyn LastResort>,
-    /// With SBD, this is also set for the `record` last resort.
+    /// `None` if there is no watchdog to pet. With SBD it is always set, even for the test-only
+    /// last resort `record`.
     watchdog_timeout: Option<Duration>,
     sbd: Option<SbdMonitor>,
-    /// Indexed by slot, and never grows beyond its initial capacity, which is zero unless the last
-    /// resort is `kill`.
+    /// Each ticket's process groups, indexed by slot. The vector never reallocates, and stays empty
+    /// unless the last resort is `kill`.
     process_groups: Vec<[Option<ProcessGroup>; MAX_PROCESS_GROUPS]>,
     listener: OwnedFd,
     clients: [Option<Client>; MAX_CLIENTS],
@@ -119,7 +122,8 @@ pub struct Daemon {
 /// Runs the guard until shutdown, in a new session, so that signals to the parent's process group
 /// or terminal do not reach it.
 pub fn run(options: &Options) -> ExitCode {
-    let _ = setsid(); // fails only for a process group leader, which is good enough
+    // This fails only if the process already leads its own process group, which suffices.
+    let _ = setsid();
     let result = Daemon::open(options).and_then(|mut daemon| {
         while daemon.run_once(None).inspect_err(|_| daemon.disable_watchdog_if_idle())?
             == LoopControl::Continue
@@ -150,8 +154,8 @@ impl Daemon {
         Self::with_last_resort(options, || options.last_resort.open(options.watchdog_timeout))
     }
 
-    /// A watchdog device starts when it is opened, and resets even a healthy node if nobody pets
-    /// it. So it is opened last, and an earlier failure does not reset the node.
+    /// Calls `open` after the rest of the setup. Opening a watchdog device starts it, so a setup
+    /// failure after that point could reset a healthy node.
     fn with_last_resort(
         options: &Options,
         open: impl FnOnce() -> Result<Box<dyn LastResort>, LastResortError>,
@@ -227,7 +231,8 @@ impl Daemon {
     ///
     /// Fails if setting the timer, polling or reading signals fails.
     pub fn run_once(&mut self, max_wait: Option<Duration>) -> Result<LoopControl, GuardError> {
-        self.set_timer()?; // also before the first wait: the watchdog is already running
+        // Set the timer before waiting, so that the watchdog is petted even if no event arrives.
+        self.set_timer()?;
         let ready = self.wait_for_events(max_wait)?;
         let exit_signalled = self.poll_exit_signal()?;
         while let Some(exited) = self.stop_runner.reap() {
@@ -245,7 +250,7 @@ impl Daemon {
         self.handle_input(Input::Tick);
         let exit = self.poll_sbd();
         let may_exit = (exit_signalled || exit) && self.try_begin_shutdown();
-        if self.sbd.as_ref().map_or(may_exit, |sbd| sbd.lock_state().can_disarm()) {
+        if self.sbd.as_ref().map_or(may_exit, |sbd| sbd.lock_policy().can_disarm()) {
             self.shut_down();
             return Ok(LoopControl::Exit);
         }
@@ -275,7 +280,7 @@ impl Daemon {
             }
             self.last_resort.self_fence(action);
         }
-        sbd.lock_state().take_exit_request()
+        sbd.lock_policy().take_exit_request()
     }
 
     /// Returns a bit mask: bit 0 for a pending connection, bit 1 + n if client n is readable.
@@ -362,8 +367,8 @@ impl Daemon {
                 (1 + u8::from(client.role == Some(ClientRole::Agent)), client.accept_order)
             }
         };
-        let places = 0..MAX_CLIENTS;
-        places.min_by_key(|client_index| rank(&self.clients[*client_index])).unwrap_or(0)
+        let client_indexes = 0..MAX_CLIENTS;
+        client_indexes.min_by_key(|client_index| rank(&self.clients[*client_index])).unwrap_or(0)
     }
 
     fn read_client_packets(&mut self, client_index: usize) {
@@ -393,8 +398,9 @@ impl Daemon {
             Ok(decoded) => decoded,
             Err(error) => {
                 self.dropped_packets += 1;
+                // Log only at powers of two, so that a flood of garbage cannot flood the log.
                 if self.dropped_packets.is_power_of_two() {
-                    let count = self.dropped_packets; // a flood of garbage must not flood the log
+                    let count = self.dropped_packets;
                     self.log
                         .warn_on_stderr(format_args!("dropped a packet ({error}); {count} so far"));
                 }
@@ -407,8 +413,10 @@ impl Daemon {
                 self.send_frame(client_index, &Frame::encode_status_reply(&status));
             }
             Request::ListTickets(from) => {
-                let entries =
-                    self.guard.list_tickets(from).map(|(slot, lease)| ticket_status(slot, lease));
+                let entries = self
+                    .guard
+                    .list_tickets(from)
+                    .map(|(slot, lease)| ticket_list_entry(slot, lease));
                 let frame = Frame::encode_list_reply(seq, entries);
                 self.send_frame(client_index, &frame);
             }
@@ -439,7 +447,7 @@ impl Daemon {
             self.dropped_packets += 1;
             return (AckCode::NotAllowed, 0);
         }
-        let state = self.sbd.as_ref().map(|sbd| sbd.lock_state().heartbeat(sbd::now()).state);
+        let state = self.sbd.as_ref().map(|sbd| sbd.lock_policy().heartbeat(sbd::now()).state);
         let code = match request {
             Request::Arm(_) if state == Some(WatchdogState::Stopped) => AckCode::Busy,
             Request::ReportRing(ring) => self.handle_ring_report(ring),
@@ -475,16 +483,16 @@ impl Daemon {
 
     fn handle_ring_report(&mut self, ring: SbdRingReport) -> AckCode {
         let Some(sbd) = &self.sbd else { return AckCode::NotAllowed };
-        let (mut keeper, now) = (sbd.lock_state(), sbd::now());
+        let (mut policy, now) = (sbd.lock_policy(), sbd::now());
         match ring {
-            SbdRingReport::Quorate(wake_at) => {
-                if !keeper.record_quorum(Duration::from_nanos(wake_at.0).min(now)) {
+            SbdRingReport::Quorate(quorate_at) => {
+                if !policy.record_quorum(Duration::from_nanos(quorate_at.0).min(now)) {
                     return AckCode::Busy;
                 }
             }
-            SbdRingReport::Left => keeper.mark_left_ring(),
+            SbdRingReport::Left => policy.mark_left_ring(),
             SbdRingReport::ResetRequested => {
-                keeper.schedule_reset(now, SelfFenceCause::RingRequest);
+                policy.schedule_reset(now, SelfFenceCause::RingRequest);
             }
         }
         AckCode::Accepted
@@ -495,7 +503,8 @@ impl Daemon {
         let mut first_rejection = (AckCode::Accepted, 0);
         for (index, input) in inputs.enumerate() {
             let outcome = self.handle_input(input);
-            // A command that hangs for ever must not keep a later lease from being armed.
+            // A stop command that has outlived its budget blocks this valid lease. Kill it, so that
+            // the agent's next attempt to arm the ticket succeeds.
             if let (Input::Arm { ticket, lease, .. }, InputOutcome::StopInProgress) =
                 (input, outcome)
                 && boottime_now() < lease.stop_at
@@ -577,7 +586,7 @@ impl Daemon {
 
     fn build_status(&self, seq: u32) -> Status {
         let counts = self.guard.counts();
-        let beat = self.sbd.as_ref().map(|sbd| sbd.lock_state().heartbeat(sbd::now()));
+        let heartbeat = self.sbd.as_ref().map(|sbd| sbd.lock_policy().heartbeat(sbd::now()));
         Status {
             seq,
             pid: std::process::id(),
@@ -586,9 +595,9 @@ impl Daemon {
             reset_count: counts.reset,
             margin_ms: self.margin_ms,
             watchdog_timeout_ms: self.watchdog_timeout.map_or(0, |t| t.as_millis() as u32),
-            sbd: beat.map(|beat| SbdStatus {
-                disk_count: beat.disk_count,
-                has_hardware_watchdog: beat.has_hardware_watchdog,
+            sbd: heartbeat.map(|heartbeat| SbdStatus {
+                disk_count: heartbeat.disk_count,
+                has_hardware_watchdog: heartbeat.has_hardware_watchdog,
             }),
             last_resort_code: self.last_resort.wire_code(),
             is_memory_locked: self.is_memory_locked,
@@ -603,8 +612,8 @@ impl Daemon {
         while let Some(effect) = self.guard.poll_effect() {
             match effect {
                 Effect::PetWatchdog => {
-                    let mut keeper = self.sbd.as_ref().map(SbdMonitor::lock_state);
-                    if keeper.as_mut().is_none_or(|keeper| keeper.authorize_pet(sbd::now())) {
+                    let mut policy = self.sbd.as_ref().map(SbdMonitor::lock_policy);
+                    if policy.as_mut().is_none_or(|policy| policy.authorize_pet(sbd::now())) {
                         self.last_resort.pet();
                     }
                 }
@@ -638,30 +647,30 @@ impl Daemon {
         }
     }
 
-    fn handle_report(&mut self, report: Report) {
+    fn handle_report(&mut self, report: GuardReport) {
         match report {
-            Report::Stopped { ticket, term } => {
+            GuardReport::Stopped { ticket, term } => {
                 self.log.warn(
                     "service stopped",
                     format_args!("stopped ticket={} term={}", ticket.0, term.0),
                 );
                 self.notify_agent(EventKind::Stopped, ticket, term);
             }
-            Report::StopFailed { ticket, term } => {
+            GuardReport::StopFailed { ticket, term } => {
                 self.log.error(
                     "stop command failed",
                     format_args!("stop-failed ticket={} term={}", ticket.0, term.0),
                 );
                 self.notify_agent(EventKind::StopFailed, ticket, term);
             }
-            Report::AgentDisconnected { guarded_count: 0 } => {
+            GuardReport::AgentDisconnected { guarded_count: 0 } => {
                 self.log.write_event(format_args!("agent-gone guarded=0"));
             }
-            Report::AgentDisconnected { guarded_count } => {
+            GuardReport::AgentDisconnected { guarded_count } => {
                 self.log
                     .warn("agent disconnected", format_args!("agent-gone guarded={guarded_count}"));
             }
-            Report::AgentConnected { guarded_count } => {
+            GuardReport::AgentConnected { guarded_count } => {
                 self.log.write_event(format_args!("agent-back guarded={guarded_count}"));
             }
         }
@@ -671,7 +680,7 @@ impl Daemon {
         let guarded_count = self.guard.guarded_count();
         if guarded_count == 0 || self.may_exit_while_guarding {
             let Some(sbd) = &self.sbd else { return true };
-            let may_close = sbd.lock_state().try_start_shutdown();
+            let may_close = sbd.lock_policy().try_start_shutdown();
             if !may_close {
                 self.log.warn(
                     "refusing to exit",
@@ -693,7 +702,7 @@ impl Daemon {
     /// The watchdog keeps running while a ticket is guarded, a reset is pending, or SBD is still
     /// active.
     fn disable_watchdog_if_idle(&mut self) {
-        let closed = self.sbd.as_ref().is_none_or(|sbd| sbd.lock_state().can_disarm());
+        let closed = self.sbd.as_ref().is_none_or(|sbd| sbd.lock_policy().can_disarm());
         if self.guard.guarded_count() == 0 && self.guard.counts().reset == 0 && closed {
             self.last_resort.disable_watchdog();
             self.sbd.iter().for_each(SbdMonitor::remove_armed_marker);
@@ -707,7 +716,7 @@ impl Daemon {
     }
 }
 
-fn ticket_status(slot: &Slot, lease: crate::core::Lease) -> TicketListEntry {
+fn ticket_list_entry(slot: &TicketSlot, lease: crate::core::Lease) -> TicketListEntry {
     TicketListEntry { ticket: slot.ticket, term: slot.term, lease, phase: slot.phase.wire_code() }
 }
 

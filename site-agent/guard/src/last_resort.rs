@@ -1,4 +1,5 @@
-//! The last resort, taken when dependents are not confirmed stopped at D − W.
+//! The last resort, taken if a ticket's services are not confirmed stopped one watchdog margin
+//! before the lease deadline.
 //!
 //! There is no default, because two of the four choices reset the machine:
 //!
@@ -219,7 +220,7 @@ pub trait LastResort {
     fn disable_watchdog(&mut self) {}
 }
 
-/// Held open from start until a clean exit.
+/// An open Linux watchdog device. Its timer runs from the opening until a clean exit of the guard.
 struct WatchdogDevice {
     file: File,
     sysrq: Option<File>,
@@ -232,7 +233,8 @@ impl WatchdogDevice {
         let mut file = open_file("watchdog", path, OpenOptions::new().write(true))?;
         let result = sys::set_watchdog_timeout(file.as_raw_fd(), requested_secs);
         if result != Ok(requested_secs) {
-            // Opening started the watchdog. The magic close keeps it from resetting the node.
+            // Opening the device has started the watchdog. Writing "V" before the close stops it,
+            // so that it does not reset the node.
             let _ = file.write_all(b"V");
             let driver_response = match result {
                 Ok(seconds) => format!("the driver set {seconds} s instead"),
@@ -278,11 +280,12 @@ impl LastResort for WatchdogDevice {
     }
 
     fn pet(&mut self) {
-        let _ = self.file.write_all(b"1"); // fail-safe: a missed pet causes a reset
+        let _ = self.file.write_all(b"1"); // ignoring an error is safe: it leads to a reset
     }
 
     fn reset(&mut self, _request: &ResetRequest<'_>) -> ResetOutcome {
-        // Reset at once if the kernel can. In any case the hardware fires, as petting has stopped.
+        // Reset at once through sysrq if possible. Otherwise the watchdog fires, because the guard
+        // no longer pets it.
         if let Some(sysrq) = &mut self.sysrq {
             let _ = sysrq.write_all(b"b");
         }

@@ -57,7 +57,8 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Starts the writer thread. Call it before locking memory and enabling real-time scheduling.
+    /// Starts the writer thread. Call this before locking memory, so that the thread's stack is
+    /// locked too, and before enabling real-time scheduling.
     pub(crate) fn new(events: Option<File>) -> std::io::Result<Self> {
         let (read_end, write_end) = pipe2(OFlag::O_CLOEXEC)?;
         let flags = nix::fcntl::FcntlArg::F_SETFL(OFlag::O_NONBLOCK);
@@ -87,7 +88,8 @@ impl Log {
         self.write_line(Priority::Info, text, Some(text));
     }
 
-    /// Logs an intervention. Programs parse the event file, so it gets `event` without `message`.
+    /// Logs a warning. Standard error gets both texts. The event file gets only `event_text`,
+    /// because programs parse it.
     pub(crate) fn warn(&mut self, message: &str, event_text: Arguments<'_>) {
         self.write_line(
             Priority::Warning,
@@ -131,7 +133,7 @@ impl Log {
         let now = boottime_now().0;
         let (seconds, nanos) = (now / 1_000_000_000, now % 1_000_000_000);
         let mut line = LineBuffer { bytes: [0; MAX_LINE_BYTES], len: 0 };
-        // `LineBuffer` truncates instead of failing.
+        // The results are ignored, because `LineBuffer` truncates instead of failing.
         let _ = if self.is_journal {
             write!(line, "<{}>tierce-guard: ", priority as u8)
         } else {

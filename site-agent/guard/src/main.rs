@@ -5,7 +5,8 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // Abort on any panic, like `tierce_trace::abort_on_panic`, which the guard does not depend on.
+    // Abort on any panic. This repeats `tierce_trace::abort_on_panic`, because the guard does not
+    // depend on that crate.
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         default_hook(info);

@@ -72,7 +72,8 @@ pub enum OptionsError {
     /// The node name does not fit into a slot on the SBD disk.
     #[error("--sbd takes a name of 1 to 63 octets")]
     InvalidSbdNode,
-    /// The last resort cannot reset a hung machine.
+    /// SBD was combined with the last resort `sysrq` or `kill`, neither of which can reset a hung
+    /// machine.
     #[error("SBD needs the last resort `watchdog`")]
     SbdWithoutWatchdog,
     #[error("SBD needs a watchdog timeout of at least 3 s")]
@@ -116,7 +117,8 @@ pub struct Options {
     /// For `watchdog`: the timeout of the device, whole seconds.
     pub watchdog_timeout: Duration,
     pub lock_memory: MemoryLockPolicy,
-    /// Best effort: a refusal is only logged.
+    /// Whether to request real-time scheduling. If the kernel refuses, the guard only logs a
+    /// warning.
     pub realtime: bool,
     pub event_file: Option<PathBuf>,
     pub max_tickets: usize,

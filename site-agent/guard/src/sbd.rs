@@ -22,7 +22,8 @@ use tierce_sbd::core::receiver::MailboxReceiver;
 use tierce_sbd::core::timeouts::{RECEIVER_POLL_INTERVAL, SENDER_POLL_INTERVAL, SbdTimeouts};
 use tierce_sbd::core::watchdog::{SelfFenceCause, WatchdogPolicy};
 
-/// A node that has to claim a slot needs 2 s or more.
+/// How long the guard waits at start for enough usable disks. Claiming a new slot alone takes 2 s
+/// or more.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 const THREAD_STACK_BYTES: usize = 128 * 1024;
 
@@ -41,7 +42,8 @@ fn armed_marker_path(options: &Options) -> PathBuf {
     options.socket.with_extension("armed")
 }
 
-/// Other nodes rely on the watchdog of a crashed guard to fire. Reopening the device would pet it.
+/// Fails if a guard with SBD has died in this boot. Other nodes rely on that guard's watchdog to
+/// fire, and a new guard would pet it by opening the device.
 pub(crate) fn ensure_no_crashed_predecessor(options: &Options) -> Result<(), GuardError> {
     let marker = armed_marker_path(options);
     match std::fs::read_to_string(&marker).map(|text| text.parse::<Uuid>()) {
@@ -51,14 +53,14 @@ pub(crate) fn ensure_no_crashed_predecessor(options: &Options) -> Result<(), Gua
 }
 
 struct SharedState {
-    state: Mutex<WatchdogPolicy>,
+    policy: Mutex<WatchdogPolicy>,
     /// Wakes the guard's loop.
     wakeup: EventFd,
 }
 
 impl SharedState {
-    fn lock_state(&self) -> MutexGuard<'_, WatchdogPolicy> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_policy(&self) -> MutexGuard<'_, WatchdogPolicy> {
+        self.policy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -73,7 +75,8 @@ pub(crate) struct SbdMonitor {
     disks: Vec<DiskWorker>,
     armed_marker: PathBuf,
     boot_id: Uuid,
-    /// The state that the threads were last woken for.
+    /// The watchdog state at the last poll. When it changes, the disk threads are woken to publish
+    /// it at once.
     notified_state: WatchdogState,
     has_self_fenced: bool,
 }
@@ -82,15 +85,16 @@ impl SbdMonitor {
     /// Starts the threads, and waits until enough disks have a slot for this node. Call it after
     /// the signals are blocked, so that the threads do not take them.
     pub(crate) fn start(options: &Options, sbd: &SbdOptions) -> Result<Self, GuardError> {
-        let (times, boot) =
+        let (timeouts, boot) =
             (SbdTimeouts::new(options.watchdog_timeout, sbd.max_quorum_lag), boot_id()?);
-        let keeper =
-            Mutex::new(WatchdogPolicy::new(times, sbd.disks.len(), !sbd.max_quorum_lag.is_zero()));
+        let policy = Mutex::new(WatchdogPolicy::new(
+            timeouts,
+            sbd.disks.len(),
+            !sbd.max_quorum_lag.is_zero(),
+        ));
         let wakeup = EventFd::from_flags(EfdFlags::EFD_NONBLOCK | EfdFlags::EFD_CLOEXEC);
-        let shared = Arc::new(SharedState {
-            state: keeper,
-            wakeup: wakeup.map_err(syscall_error("eventfd"))?,
-        });
+        let shared =
+            Arc::new(SharedState { policy, wakeup: wakeup.map_err(syscall_error("eventfd"))? });
         let mut disks = Vec::new();
         for (disk_index, path) in sbd.disks.iter().enumerate() {
             let (disk, receiver) =
@@ -100,19 +104,20 @@ impl SbdMonitor {
                 std::thread::Builder::new().name("disk".to_owned()).stack_size(THREAD_STACK_BYTES);
             let spawned = thread.spawn(move || {
                 if realtime {
-                    let _ = sys::enable_realtime_scheduling(); // the guard has reported a refusal already
+                    // A refusal is ignored here, because the main thread logs its own.
+                    let _ = sys::enable_realtime_scheduling();
                 }
-                run_disk_loop(&shared, disk_index, disk, receiver, times);
+                run_disk_loop(&shared, disk_index, disk, receiver, timeouts);
             });
             let thread = spawned.map_err(file_error(path))?.thread().clone();
             disks.push(DiskWorker { path: path.clone(), thread, last_logged_fault: None });
         }
         let deadline = now() + STARTUP_TIMEOUT;
-        while !shared.lock_state().can_arm(now()) {
+        while !shared.lock_policy().can_arm(now()) {
             if now() >= deadline {
-                let keeper = shared.lock_state();
+                let policy = shared.lock_policy();
                 let fault = |(disk_index, path): (usize, &PathBuf)| {
-                    Some(format!("{}: {}", path.display(), keeper.disk_fault(disk_index)?))
+                    Some(format!("{}: {}", path.display(), policy.disk_fault(disk_index)?))
                 };
                 let faults: Vec<_> = sbd.disks.iter().enumerate().filter_map(fault).collect();
                 return Err(GuardError::TooFewSbdDisks(faults.join("; ")));
@@ -130,16 +135,17 @@ impl SbdMonitor {
         })
     }
 
-    /// Must be called once the watchdog is running.
+    /// Marks the watchdog as armed, for later guards and in the heartbeat. Call this only once the
+    /// watchdog is running, because other nodes will rely on it.
     pub(crate) fn arm(&self, hardware: bool) -> Result<(), GuardError> {
         std::fs::write(&self.armed_marker, self.boot_id.to_string())
             .map_err(file_error(&self.armed_marker))?;
-        self.lock_state().mark_armed(now(), hardware);
+        self.lock_policy().mark_armed(now(), hardware);
         Ok(())
     }
 
-    pub(crate) fn lock_state(&self) -> MutexGuard<'_, WatchdogPolicy> {
-        self.shared.lock_state()
+    pub(crate) fn lock_policy(&self) -> MutexGuard<'_, WatchdogPolicy> {
+        self.shared.lock_policy()
     }
 
     /// Becomes readable when a disk thread needs the event loop to run.
@@ -147,22 +153,23 @@ impl SbdMonitor {
         self.shared.wakeup.as_fd()
     }
 
-    /// Returns `None` if the next poll can wait for a wakeup from a disk thread.
+    /// Returns when `poll_fence_cause` must next be called, or `None` if no self-fencing can become
+    /// due.
     pub(crate) fn poll_deadline(&self) -> Option<Duration> {
-        let keeper = self.lock_state();
-        (keeper.is_relied_on() && !self.has_self_fenced).then(|| keeper.reset_deadline())
+        let policy = self.lock_policy();
+        (policy.is_relied_on() && !self.has_self_fenced).then(|| policy.reset_deadline())
     }
 
     /// Returns the reason to self-fence, at most once. Also logs changed disk faults, and wakes the
     /// threads to write a new state immediately.
     pub(crate) fn poll_fence_cause(&mut self, log: &mut Log) -> Option<SelfFenceCause> {
         let _ = self.shared.wakeup.read();
-        let mut keeper = self.shared.lock_state();
-        let fence_cause = keeper.poll_reset(now()).filter(|_| !self.has_self_fenced);
-        let state = keeper.heartbeat(now()).state;
+        let mut policy = self.shared.lock_policy();
+        let fence_cause = policy.poll_reset(now()).filter(|_| !self.has_self_fenced);
+        let state = policy.heartbeat(now()).state;
         let faults: [_; MAX_DISKS] =
-            std::array::from_fn(|disk_index| keeper.disk_fault(disk_index));
-        drop(keeper);
+            std::array::from_fn(|disk_index| policy.disk_fault(disk_index));
+        drop(policy);
         self.has_self_fenced |= fence_cause.is_some();
         let has_changed = std::mem::replace(&mut self.notified_state, state) != state;
         for (worker, fault) in self.disks.iter_mut().zip(faults) {
@@ -182,7 +189,7 @@ impl SbdMonitor {
         fence_cause
     }
 
-    /// Must only be called once the watchdog is disabled. The threads end with the process.
+    /// Allows a new guard to start in this boot. Call this only once the watchdog is disabled.
     pub(crate) fn remove_armed_marker(&self) {
         let _ = std::fs::remove_file(&self.armed_marker);
     }
@@ -193,17 +200,17 @@ fn run_disk_loop(
     disk_index: usize,
     mut disk: Disk,
     mut receiver: MailboxReceiver,
-    times: SbdTimeouts,
+    timeouts: SbdTimeouts,
 ) {
     loop {
         let started_at = now();
         let image = disk.read_image(receiver.sectors_to_read());
-        let image = image.and_then(|image| image.header.check_msgwait(times).map(|()| image));
+        let image = image.and_then(|image| image.header.check_msgwait(timeouts).map(|()| image));
         let outcome = receiver.handle_read(now(), image);
-        let mut keeper = shared.lock_state();
-        keeper.handle_read(disk_index, started_at, now(), &outcome);
-        let heartbeat = keeper.heartbeat(now());
-        drop(keeper);
+        let mut policy = shared.lock_policy();
+        policy.handle_read(disk_index, started_at, now(), &outcome);
+        let heartbeat = policy.heartbeat(now());
+        drop(policy);
         if outcome.message.is_some() {
             let _ = shared.wakeup.write(1);
         }
@@ -212,7 +219,7 @@ fn run_disk_loop(
             receiver.prepare_heartbeat(heartbeat).map(|write| disk.write_sector(&write));
         let written = cleared.and(heartbeat_result.unwrap_or(Ok(())));
         if heartbeat_result.is_some() || written.is_err() {
-            shared.lock_state().handle_write(disk_index, written.map(|()| heartbeat.state));
+            shared.lock_policy().handle_write(disk_index, written.map(|()| heartbeat.state));
         }
         if matches!(heartbeat.state, WatchdogState::Resetting | WatchdogState::Stopped) {
             let _ = shared.wakeup.write(1);

@@ -1,8 +1,9 @@
 //! Runs pre-registered stop commands in parallel, without allocating.
 //!
-//! The guard forks, because `posix_spawn` waits for the `exec`, and so for a disk that may hang.
-//! The kill and the reset must not wait (C4). Each command gets its own process group, reads
-//! `/dev/null`, writes to the guard's standard error, and uses ordinary scheduling.
+//! The guard uses `fork`, because `posix_spawn` waits for the `exec`, which can block on a hung
+//! disk. That would delay the cgroup kill and the last resort (rule C4 in docs/safety.md). Each
+//! command gets its own process group, reads `/dev/null`, writes to the guard's standard error, and
+//! uses ordinary scheduling.
 
 use crate::core::{SlotId, Term, Ticket};
 use crate::limits::{MAX_COMMAND_ARGS, MAX_COMMAND_BYTES, MAX_PARALLEL_STOPS};
@@ -104,7 +105,8 @@ impl StopRunner {
     pub fn kill_overdue(&mut self, ticket: Ticket) {
         for running in self.running.iter().flatten().filter(|r| r.ticket == ticket && r.is_overdue)
         {
-            let _ = sys::signal_process_group(running.pid, libc::SIGKILL); // the group may be gone already
+            // An error is ignored, because the process group may have exited already.
+            let _ = sys::signal_process_group(running.pid, libc::SIGKILL);
         }
     }
 }
@@ -158,7 +160,8 @@ fn fork_and_exec(
         // is a C string within it. Both arrays end with a null pointer.
         ForkResult::Child => unsafe { exec_command(&argv, &env) },
         ForkResult::Parent { child } => {
-            // The child does the same, but a kill of its group may come before it has run.
+            // The child also calls `setpgid`, but the guard may need to kill the group before the
+            // child has been scheduled.
             let _ = setpgid(child, child);
             Ok(child.as_raw())
         }
@@ -171,7 +174,8 @@ fn fork_and_exec(
 ///
 /// Only the child of a fork may call it. Both slices hold C strings, and end with a null pointer.
 unsafe fn exec_command(argv: &[*const c_char], env: &[*const c_char]) -> ! {
-    // SAFETY: the caller vouches for the pointers. No owner of a closed descriptor runs again.
+    // SAFETY: the caller vouches for the pointers. Closing all descriptors is sound, because this
+    // function never returns to the code that owns them.
     unsafe {
         // A child that hangs in its `exec` must not keep the watchdog, the lock or a socket open.
         libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, 0_u32);

@@ -6,8 +6,8 @@ use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 use tierce_sys::clock::try_boottime;
 
 pub fn boottime_now() -> BootTime {
-    // This clock exists since Linux 2.6.39 and cannot fail with a valid ID. If it ever does, the
-    // far future is the safe answer, because everything then counts as due.
+    // Reading `CLOCK_BOOTTIME` cannot fail since Linux 2.6.39. If it ever does, the far future is
+    // the safe answer, because every lease then counts as expired.
     try_boottime().map_or(BootTime::NEVER, |now| BootTime(now.as_nanos() as u64))
 }
 
@@ -54,7 +54,8 @@ pub(crate) fn set_watchdog_timeout(fd: i32, seconds: i32) -> Result<i32, Errno> 
     Ok(value)
 }
 
-/// `softdog` is a kernel timer, so it does not fire if the kernel hangs.
+/// Detects the `softdog` driver by its name. It is only a kernel timer, so it does not fire if the
+/// kernel hangs.
 pub(crate) fn is_software_watchdog(fd: i32) -> Result<bool, Errno> {
     const WDIOC_GETSUPPORT: libc::c_ulong = 0x8028_5700; // _IOR('W', 0, struct watchdog_info)
     let mut info = [0u32; 10];

@@ -1,9 +1,9 @@
 //! Packets between agent and guard: one `SOCK_SEQPACKET` packet is one message.
 //!
-//! Both run on the same node, so numbers are little-endian with fixed widths. Decoding never panics
-//! or allocates: any bytes give a message or a [`WireError`]. Every packet has a 16-byte header:
-//! magic `TGRD`, version u16, kind u8, count u8, sequence u32, reserved u32. A reply carries the
-//! sequence number of its request. Events carry sequence 0.
+//! Numbers are little-endian with fixed widths. Decoding a request never panics or allocates: any
+//! bytes give a message or a [`WireError`]. Every packet has a 16-byte header: magic `TGRD`,
+//! version u16, kind u8, count u8, sequence u32, reserved u32. A reply carries the sequence number
+//! of its request. Events carry sequence 0.
 
 mod reply;
 
@@ -61,12 +61,13 @@ pub enum Request<'a> {
     /// Must precede every request that changes state.
     Hello {
         role: ClientRole,
-        /// The watchdog margin, W in protocol.md.
+        /// How long before a lease deadline the guard takes its last resort (W in
+        /// docs/protocol.md).
         margin_ms: u32,
     },
     /// Starts guarding the tickets, or extends their leases.
     Arm(Entries<'a, ArmEntry>),
-    /// Extend everything that is armed and not pinned.
+    /// Extends the lease of every guarded ticket, except those excluded by `PinLease`.
     RenewAll(Lease),
     /// The agent has confirmed that the dependents of these tickets are stopped.
     Disarm(Entries<'a, (Ticket, Term)>),
@@ -119,8 +120,11 @@ pub struct Entries<'a, T> {
 
 impl<'a, T: PacketEntry> Entries<'a, T> {
     pub fn iter(&self) -> impl Iterator<Item = T> + use<'a, T> {
-        // `chunks_exact` gives exactly the width, so a read cannot come up short.
-        self.bytes.chunks_exact(T::ENCODED_LEN).filter_map(|bytes| T::read(&mut Reader(bytes)))
+        // `filter_map` drops nothing, because each chunk has exactly the length that `T::read`
+        // needs.
+        self.bytes
+            .chunks_exact(T::ENCODED_LEN)
+            .filter_map(|bytes| T::read(&mut PacketReader(bytes)))
     }
 }
 
@@ -128,7 +132,7 @@ impl<'a, T: PacketEntry> Entries<'a, T> {
 pub trait PacketEntry: Sized {
     const ENCODED_LEN: usize;
     /// Returns `None` only if the input is truncated.
-    fn read(reader: &mut Reader<'_>) -> Option<Self>;
+    fn read(reader: &mut PacketReader<'_>) -> Option<Self>;
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -137,7 +141,8 @@ pub struct Ack {
     pub seq: u32,
     /// For a batch, the code of the first entry that was not accepted.
     pub code: AckCode,
-    /// Zero if all entries were accepted.
+    /// The position in the batch of the first entry that was not accepted. Zero if all were
+    /// accepted.
     pub rejected_index: u16,
     pub armed_count: u32,
     /// Counts only stops that the guard itself has started.
@@ -158,13 +163,15 @@ pub enum AckCode {
     Busy = 3,
     /// The ticket stays unguarded until a stop command is registered.
     NoStopCommand = 4,
-    /// The lease is inconsistent or too long, or has expired and the guard has confirmed its stop.
+    /// The lease is inconsistent or too long, or it has expired and the guard has already stopped
+    /// the ticket.
     InvalidLease = 5,
     /// The client has not identified itself as the agent, or has reported a ring to a guard without
     /// SBD.
     NotAllowed = 6,
     TableFull = 7,
-    /// W is shorter than the watchdog's timeout, so the watchdog could fire after the deadline.
+    /// The margin in `Hello` is shorter than the watchdog's timeout, so the watchdog could fire
+    /// after a lease deadline.
     MarginTooShort = 8,
     /// Only the last resort `kill` uses process groups.
     ProcessGroupsUnsupported = 9,
@@ -189,8 +196,8 @@ impl AckCode {
 }
 
 impl From<InputOutcome> for AckCode {
-    fn from(verdict: InputOutcome) -> Self {
-        match verdict {
+    fn from(outcome: InputOutcome) -> Self {
+        match outcome {
             InputOutcome::Accepted => Self::Accepted,
             InputOutcome::StaleTerm => Self::StaleTerm,
             InputOutcome::StopInProgress => Self::StopInProgress,
@@ -226,7 +233,7 @@ pub struct Status {
     pub stopping_count: u32,
     /// Tickets for which the last resort was taken, but whose dependents are not confirmed dead.
     pub reset_count: u32,
-    /// The watchdog margin, W in protocol.md.
+    /// How long before a lease deadline the guard takes its last resort (W in docs/protocol.md).
     pub margin_ms: u32,
     /// Zero if there is no watchdog.
     pub watchdog_timeout_ms: u32,
@@ -509,9 +516,9 @@ fn checked_entry_count(len: usize, max: usize) -> Result<u8, WireError> {
 }
 
 /// A cursor over a packet. Each read returns `None` if the packet is truncated.
-pub struct Reader<'a>(&'a [u8]);
+pub struct PacketReader<'a>(&'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> PacketReader<'a> {
     fn read_array<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (head, rest) = self.0.split_first_chunk::<N>()?;
         self.0 = rest;
@@ -539,7 +546,7 @@ impl<'a> Reader<'a> {
 
 impl PacketEntry for ArmEntry {
     const ENCODED_LEN: usize = 28;
-    fn read(reader: &mut Reader<'_>) -> Option<Self> {
+    fn read(reader: &mut PacketReader<'_>) -> Option<Self> {
         let (ticket, term) = (Ticket(reader.read_u32()?), Term(reader.read_u64()?));
         Some(Self { ticket, term, lease: reader.read_lease()? })
     }
@@ -547,21 +554,21 @@ impl PacketEntry for ArmEntry {
 
 impl PacketEntry for (Ticket, Term) {
     const ENCODED_LEN: usize = 12;
-    fn read(reader: &mut Reader<'_>) -> Option<Self> {
+    fn read(reader: &mut PacketReader<'_>) -> Option<Self> {
         Some((Ticket(reader.read_u32()?), Term(reader.read_u64()?)))
     }
 }
 
 impl PacketEntry for i32 {
     const ENCODED_LEN: usize = 4;
-    fn read(reader: &mut Reader<'_>) -> Option<Self> {
+    fn read(reader: &mut PacketReader<'_>) -> Option<Self> {
         reader.read_array().map(i32::from_le_bytes)
     }
 }
 
 impl PacketEntry for TicketListEntry {
     const ENCODED_LEN: usize = 32;
-    fn read(reader: &mut Reader<'_>) -> Option<Self> {
+    fn read(reader: &mut PacketReader<'_>) -> Option<Self> {
         let (ticket, phase) = (Ticket(reader.read_u32()?), reader.read_u32()? as u8);
         let term = Term(reader.read_u64()?);
         Some(Self { ticket, term, phase, lease: reader.read_lease()? })
@@ -575,8 +582,8 @@ struct Header {
     seq: u32,
 }
 
-fn decode_header(packet: &[u8]) -> Result<(Header, Reader<'_>), WireError> {
-    let mut reader = Reader(packet);
+fn decode_header(packet: &[u8]) -> Result<(Header, PacketReader<'_>), WireError> {
+    let mut reader = PacketReader(packet);
     let mut parse = || {
         let magic = reader.read_u32()?;
         let version = u16::from_le_bytes(reader.read_array()?);
@@ -609,7 +616,7 @@ impl<'a> Request<'a> {
         if reader.0.is_empty() { Ok((seq, request)) } else { Err(WireError::Malformed(kind)) }
     }
 
-    fn decode_body(kind: u8, count: u8, reader: &mut Reader<'a>) -> Option<Self> {
+    fn decode_body(kind: u8, count: u8, reader: &mut PacketReader<'a>) -> Option<Self> {
         let within = |max: usize| usize::from(count) <= max;
         Some(match kind {
             1 => {

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use tierce_guard::{ArmEntry, ClientRole, GuardClient, Lease, Term, Ticket, boottime_now};
-use tierce_rig::guest::{ExitCause, Guest, GuestBuilder, Image, Watchdog, may_run};
+use tierce_rig::guest::{ExitCause, Guest, GuestBuilder, Image, Watchdog, can_run_guests};
 
 const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(3);
 /// One second longer than the watchdog timeout, because an emulator may fire late.
@@ -41,17 +41,17 @@ fn agent_subprocess_main() {
     }
 }
 
-/// Also returns the guard's process ID.
+/// Returns the guest and the guard's process ID. Without a `watchdog`, the last resort is sysrq.
 fn boot_guest_with_guard(watchdog: Option<Watchdog>) -> (Guest, String) {
     let image = Image::new().program(env!("CARGO_BIN_EXE_tierce-guard"));
-    let mut plan = GuestBuilder::new("n1", image.program(std::env::current_exe().unwrap()));
+    let mut builder = GuestBuilder::new("n1", image.program(std::env::current_exe().unwrap()));
     if let Some(watchdog) = watchdog {
-        plan = plan.watchdog(watchdog);
+        builder = builder.watchdog(watchdog);
     }
-    let guest = plan.boot().unwrap();
-    let resort = if watchdog.is_some() { "watchdog" } else { "sysrq" };
+    let guest = builder.boot().unwrap();
+    let last_resort = if watchdog.is_some() { "watchdog" } else { "sysrq" };
     let options =
-        format!("--last-resort {resort} --watchdog-timeout {}", WATCHDOG_TIMEOUT.as_secs());
+        format!("--last-resort {last_resort} --watchdog-timeout {}", WATCHDOG_TIMEOUT.as_secs());
     let guard = guest.spawn(&format!("tierce-guard --socket {SOCKET} {options}")).unwrap();
     guest.run(&format!("until [ -e {SOCKET} ]; do sleep 0.1; done")).unwrap();
     (guest, guard)
@@ -65,21 +65,21 @@ fn spawn_renewing_agent(guest: &Guest) -> String {
     agent
 }
 
-/// Runs `command`, and also checks that the guest goes down before the lease deadline.
+/// Also asserts that the guest goes down before the deadline of the last renewed lease.
 fn assert_command_resets_guest(
     guest: &Guest,
     command: &str,
     expected_exit: ExitCause,
     within: Duration,
 ) {
-    // A busy emulator may take seconds to begin a command.
+    // A busy emulator may take seconds to start a command, so the timing starts at the `echo`.
     guest.run_detached(&format!("echo begins; {command}")).unwrap();
     let sent_at = guest.wait_for_console_line("begins", WAIT_TIMEOUT).unwrap().0;
     let end = guest
         .wait_for_exit(WAIT_TIMEOUT)
         .unwrap_or_else(|| panic!("the guest is still running: {:?}", guest.console_lines()));
     let console = guest.console_lines();
-    // A later renewal may not have reached the guard.
+    // Use the last renewal before the command, because a later one may not have reached the guard.
     let renewed_at = console
         .iter()
         .rfind(|(at, line)| *at <= sent_at && line.contains(RENEWAL_MARKER))
@@ -98,7 +98,7 @@ fn assert_command_resets_guest(
 
 #[test]
 fn watchdog_fires_only_after_guard_is_frozen() {
-    if !may_run() {
+    if !can_run_guests() {
         return;
     }
     let (guest, guard) = boot_guest_with_guard(Some(Watchdog::Hardware));
@@ -119,7 +119,7 @@ fn killed_guard_causes_watchdog_reset() {
     for (watchdog, expected_exit) in
         [(Watchdog::Hardware, ExitCause::Watchdog), (Watchdog::Software, ExitCause::Reset)]
     {
-        if !may_run() {
+        if !can_run_guests() {
             return;
         }
         let (guest, guard) = boot_guest_with_guard(Some(watchdog));
@@ -136,7 +136,7 @@ fn killed_guard_causes_watchdog_reset() {
 #[test]
 #[ignore = "by hand: tests/run guests"]
 fn hardware_watchdog_resets_hung_kernel() {
-    if !may_run() {
+    if !can_run_guests() {
         return;
     }
     let (guest, _) = boot_guest_with_guard(Some(Watchdog::Hardware));
@@ -153,7 +153,7 @@ fn hardware_watchdog_resets_hung_kernel() {
 #[ignore = "by hand: tests/run guests"]
 fn hung_stop_causes_sysrq_reset_before_deadline() {
     for watchdog in [None, Some(Watchdog::Hardware)] {
-        if !may_run() {
+        if !can_run_guests() {
             return;
         }
         let (guest, _) = boot_guest_with_guard(watchdog);
@@ -170,7 +170,7 @@ fn hung_stop_causes_sysrq_reset_before_deadline() {
 #[test]
 #[ignore = "by hand: tests/run guests"]
 fn clean_exit_disables_watchdog() {
-    if !may_run() {
+    if !can_run_guests() {
         return;
     }
     let (guest, guard) = boot_guest_with_guard(Some(Watchdog::Hardware));

@@ -6,7 +6,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::process::Command;
 use std::time::Duration;
-use tierce_containment::{self as containment, LeasePublisher, Member, Registry};
+use tierce_containment::{self as containment, EnrolledResource, LeasePublisher, Registry};
 use tierce_guard::{
     AckCode, ArmEntry, ClientRole, Daemon, GuardClient, LastResortSpec, Lease, Options, Reply,
     Term, Ticket, boottime_now,
@@ -111,7 +111,7 @@ fn hung_stop_resets_machine_only_for_uncontained_resource() {
         client.set_ticket_dir(Ticket(id), Some(registry.ticket_dir(&resource))).unwrap();
         let cgroup = registry.resource_cgroup(&resource).unwrap();
         let (procs, tickets) = (cgroup.path().join("cgroup.procs"), vec![resource.clone()]);
-        let member = Member {
+        let member = EnrolledResource {
             resource,
             tickets,
             cgroup: Some(cgroup),

@@ -66,8 +66,8 @@ impl GuardFixture {
         Self::with_last_resort(dir, &record, extra_args)
     }
 
-    fn with_last_resort(dir: TempDir, resort: &str, extra_args: &[&str]) -> Self {
-        let guard = spawn_guard(dir.path(), resort, extra_args);
+    fn with_last_resort(dir: TempDir, last_resort: &str, extra_args: &[&str]) -> Self {
+        let guard = spawn_guard(dir.path(), last_resort, extra_args);
         let mut fixture = Self { dir, guard };
         wait_for("the guard's socket", WAIT_TIMEOUT, || {
             assert!(fixture.guard.is_alive(), "the guard ended early");
@@ -98,7 +98,8 @@ impl GuardFixture {
         agent
     }
 
-    /// The script kills `victim` and appends ticket and term to the file `stopped`.
+    /// Returns a shell script that kills the process `victim` and appends the ticket and the term
+    /// to the file `stopped`.
     fn kill_script(&self, victim: u32) -> String {
         let log_path = self.path("stopped");
         format!("kill -9 {victim}; echo $TIERCE_TICKET_ID $TIERCE_TERM >> {}", log_path.display())
@@ -122,9 +123,9 @@ impl GuardFixture {
     }
 }
 
-fn spawn_guard(dir: &Path, resort: &str, extra_args: &[&str]) -> KillOnDrop {
+fn spawn_guard(dir: &Path, last_resort: &str, extra_args: &[&str]) -> KillOnDrop {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tierce-guard"));
-    command.arg("--socket").arg(dir.join("socket")).args(["--last-resort", resort]);
+    command.arg("--socket").arg(dir.join("socket")).args(["--last-resort", last_resort]);
     command.arg("--events").arg(dir.join("events")).args(extra_args);
     KillOnDrop(command.spawn().unwrap())
 }
@@ -242,7 +243,7 @@ fn assert_dependents_stop_after_agent_signal(signal_number: i32) {
     assert_eq!(fixture.read_file("stopped"), "1 7\n");
     let started_at = fixture.event_timestamps("stop ticket=1 term=7");
     assert_eq!(started_at.len(), 1);
-    // The file may lag one renewal behind what was sent when the signal came.
+    // The `lease` file may lag one renewal behind the guard, so `stop_at` is only a lower bound.
     assert!(started_at[0] >= lease.stop_at.0, "never while the lease is valid");
     assert_eq!(fixture.read_file("record"), "", "no reset was asked for");
 }
@@ -297,7 +298,8 @@ fn blocked_exec_does_not_delay_last_resort() {
     let fixture = GuardFixture::new(&[]);
     let program = fixture.path("stop");
     fs::copy("/bin/true", &program).unwrap();
-    // A file lease blocks the `exec` for 45 s. Without an owner, it sends no signal to this test.
+    // A file lease (see fcntl(2)) blocks the guard's `exec` of the program for 45 s. Clearing the
+    // file's owner keeps the kernel from sending SIGIO to this test.
     let file = fs::File::open(&program).unwrap();
     for (command, argument) in [(libc::F_SETLEASE, libc::F_WRLCK), (libc::F_SETOWN, 0)] {
         // SAFETY: both commands take an integer, and the file is open.
@@ -399,7 +401,7 @@ fn malformed_packets_and_observer_disarm_are_rejected() {
 
 fn send_raw(client: &GuardClient, bytes: &[u8]) {
     let fd = client.as_fd().as_raw_fd();
-    // The socket does not block, and a guard on a busy machine may not have emptied it yet.
+    // Wait for buffer space: the socket is non-blocking, and a busy guard may not have drained it.
     let mut poll_fds = [nix::poll::PollFd::new(client.as_fd(), nix::poll::PollFlags::POLLOUT)];
     nix::poll::poll(&mut poll_fds, 10_000_u16).unwrap();
     // SAFETY: the slice is valid for its length and send only reads it.

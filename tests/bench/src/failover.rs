@@ -15,11 +15,13 @@ use crate::FailoverContext;
 use crate::table::{Table, to_ms};
 
 const TICKET: &str = "web";
-/// Waited in addition to two lease times before a run counts as failed.
-const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(20);
-/// Used with 30-second leases, where sequential runs would be slow.
+/// A run fails if no takeover happens within two lease times plus this margin.
+const TAKEOVER_TIMEOUT_MARGIN: Duration = Duration::from_secs(20);
+/// The runs with 30-second leases are spread over this many clusters, because running them one
+/// after another would be slow.
 const PARALLEL_CLUSTERS: usize = 5;
-/// The takeover limit is T, two round trips and two fsync calls, plus this margin.
+/// A takeover may last the promise duration T, two round trips and two fsync calls, plus this
+/// margin.
 const TAKEOVER_MARGIN_MS: f64 = 50.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,10 +148,10 @@ fn measure_tierce(
     fault: SiteFault,
     lease: &LeasePreset,
     runs: usize,
-    lab: u64,
+    cluster_index: u64,
 ) -> anyhow::Result<TakeoverTimes> {
-    let mut random = context.seeded_rng(fault as u64 + 16 * lab);
-    let seed = context.seed ^ lab;
+    let mut random = context.seeded_rng(fault as u64 + 16 * cluster_index);
+    let seed = context.seed ^ cluster_index;
     let options = tierce::TwoSiteOptions {
         lease: lease.clone(),
         network_seed: seed,
@@ -182,7 +184,8 @@ fn measure_takeover(
     random: &mut Random,
 ) -> anyhow::Result<TakeoverTimes> {
     let holder = cluster.wait_for_stable_holder(TICKET)?;
-    // Hit a random phase of the renewal cycle. All leases used here renew within T / 5.
+    // Inject the fault at a random phase of the renewal cycle. A quarter of the promise duration
+    // covers a whole cycle, because all presets used here renew at least five times per promise.
     std::thread::sleep(random.duration_up_to(cluster.options().lease.promise / 4));
     let successor = other_site(holder);
     let mut grants = cluster.watch_grants(successor);
@@ -191,7 +194,7 @@ fn measure_takeover(
         SiteFault::Isolate => cluster.net().isolate(holder),
         SiteFault::PowerOff => cluster.power_off(holder),
     }
-    let timeout = cluster.options().lease.promise * 2 + TAKEOVER_TIMEOUT;
+    let timeout = cluster.options().lease.promise * 2 + TAKEOVER_TIMEOUT_MARGIN;
     let granted =
         grants.wait_for_grant(timeout).context("the other site was not granted the ticket")?;
     let witness = cluster.witness(successor, TICKET);
@@ -238,7 +241,8 @@ fn measure_booth(
             SiteFault::Isolate => booth.net().isolate(0),
             SiteFault::PowerOff => booth.power_off(0),
         }
-        let Some(write) = writes.wait_for_grant(options.expire * 2 + TAKEOVER_TIMEOUT) else {
+        let Some(write) = writes.wait_for_grant(options.expire * 2 + TAKEOVER_TIMEOUT_MARGIN)
+        else {
             eprintln!("   booth {} {n}: no takeover", fault.label());
             continue;
         };

@@ -9,11 +9,12 @@ use tierce_rig::{Random, poll_until};
 
 /// The lease time configured for both Tierce and booth.
 pub(crate) const LEASE: Duration = Duration::from_secs(1);
-/// A little over three lease times.
+/// How long a scenario waits after a fault, so that a takeover and any overlap can occur. It is a
+/// little over three lease times.
 pub(crate) const OBSERVATION_TIME: Duration = Duration::from_millis(3_300);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub(crate) enum LeaseFault {
     /// Drops all packets to and from the holder.
     Isolate,
     /// Sends SIGKILL to the holder's daemon.
@@ -44,7 +45,7 @@ pub(crate) fn sleep_ms(ms: u64) {
     std::thread::sleep(Duration::from_millis(ms));
 }
 
-impl Fault {
+impl LeaseFault {
     /// Blocks for the duration of the fault. Does not restore the network or the processes that the
     /// guard killed.
     pub(crate) fn inject_into_tierce(

@@ -16,7 +16,8 @@ use crate::table::{quantile, to_ms};
 const SAMPLE_COUNT: usize = 100;
 /// Each round measures the RTT and corrects half of its deviation from the target.
 const CALIBRATION_ROUNDS: usize = 8;
-/// As observed by an application, including the overhead of the switch and the kernel.
+/// The round-trip time that an application should observe, including the overhead of the virtual
+/// switch and the kernel.
 const TARGET_RTT: Duration = Duration::from_millis(2);
 
 #[derive(Clone, Debug, Serialize)]
@@ -32,11 +33,12 @@ pub(crate) struct HostInfo {
     pub(crate) fsync_ms: f64,
     /// The RTT from which limits are computed: the lower of the target and the measured value.
     pub(crate) rtt_ms: f64,
-    /// Injected per direction. With the switch and kernel overhead, it adds up to the target RTT.
+    /// The delay that the switch adds in each direction. It is calibrated so that a round trip,
+    /// including the switch and kernel overhead, takes `TARGET_RTT`.
     #[serde(serialize_with = "serialize_as_ms")]
     #[serde(rename = "delay")]
     pub(crate) link_delay: Duration,
-    /// Median after calibration.
+    /// The median round-trip time with the calibrated `link_delay`.
     #[serde(rename = "rtt_seen_ms")]
     measured_rtt_ms: f64,
 }

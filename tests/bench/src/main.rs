@@ -40,11 +40,11 @@ use testbed::Testbed;
 #[command(name = "tierce-bench", version, about)]
 struct Cli {
     #[command(subcommand)]
-    bench: Bench,
+    bench: BenchCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Bench {
+enum BenchCommand {
     /// Compare PostgreSQL downtime with a stretched Patroni cluster, and inject random faults.
     Data(data::Options),
     /// Compare takeovers, planned moves, overlap and scalability with booth.
@@ -82,7 +82,7 @@ struct FailoverOptions {
     runs: usize,
     /// Run only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<Part>,
+    only: Vec<FailoverPart>,
     /// Also measure 30-second leases, which adds about 15 minutes.
     #[arg(long)]
     long: bool,
@@ -98,7 +98,7 @@ struct FailoverOptions {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Part {
+enum FailoverPart {
     /// Measure the takeover after the holder's site is isolated.
     Cut,
     /// Measure the takeover after the holder's site loses power.
@@ -113,7 +113,7 @@ enum Part {
     Tenants,
 }
 
-impl Part {
+impl FailoverPart {
     fn run(self, context: &FailoverContext, table: &mut Table) -> anyhow::Result<()> {
         match self {
             Self::Cut => failover::run(context, table, failover::SiteFault::Isolate),
@@ -133,7 +133,7 @@ struct FailoverContext {
 }
 
 impl FailoverContext {
-    fn is_selected(&self, part: Part) -> bool {
+    fn is_selected(&self, part: FailoverPart) -> bool {
         self.options.only.is_empty() || self.options.only.contains(&part)
     }
 }
@@ -148,17 +148,17 @@ impl Deref for FailoverContext {
 
 fn main() -> ExitCode {
     let result = match Cli::parse().bench {
-        Bench::Data(options) => data::run_benchmark(&options),
-        Bench::Failover(options) => run_failover_benchmark(options),
-        Bench::Holes(options) => holes::run_benchmark(&options),
-        Bench::Membership(options) => membership::run_benchmark(&options),
-        Bench::Samba(options) => samba::run_benchmark(&options),
-        Bench::Scheduler(options) => scheduler::run_benchmark(&options),
-        Bench::Site(options) => site::run_benchmark(&options),
-        Bench::Switchover(options) => switchover::run_benchmark(options),
-        Bench::Speaker(args) => switchover::run_speaker(&args).map(|()| true),
-        Bench::Cost(args) => scheduler::run_and_print_usage(&args).map(|()| true),
-        Bench::TenantLoad(args) => tenants::run_load_generator(&args).map(|()| true),
+        BenchCommand::Data(options) => data::run_benchmark(&options),
+        BenchCommand::Failover(options) => run_failover_benchmark(options),
+        BenchCommand::Holes(options) => holes::run_benchmark(&options),
+        BenchCommand::Membership(options) => membership::run_benchmark(&options),
+        BenchCommand::Samba(options) => samba::run_benchmark(&options),
+        BenchCommand::Scheduler(options) => scheduler::run_benchmark(&options),
+        BenchCommand::Site(options) => site::run_benchmark(&options),
+        BenchCommand::Switchover(options) => switchover::run_benchmark(options),
+        BenchCommand::Speaker(args) => switchover::run_speaker(&args).map(|()| true),
+        BenchCommand::Cost(args) => scheduler::run_and_print_usage(&args).map(|()| true),
+        BenchCommand::TenantLoad(args) => tenants::run_load_generator(&args).map(|()| true),
     };
     match result {
         Ok(true) => ExitCode::SUCCESS,
@@ -177,7 +177,7 @@ fn run_failover_benchmark(options: FailoverOptions) -> anyhow::Result<bool> {
     let context = FailoverContext { options, testbed };
     let mut table = Table::default();
     let mut has_failed = false;
-    for part in Part::value_variants().iter().filter(|p| context.is_selected(**p)) {
+    for part in FailoverPart::value_variants().iter().filter(|p| context.is_selected(**p)) {
         // A failed part fails the run, but the remaining parts are still measured.
         if let Err(e) = part.run(&context, &mut table) {
             let name = part.to_possible_value().map_or(String::new(), |v| v.get_name().to_owned());

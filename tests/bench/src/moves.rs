@@ -17,10 +17,10 @@ use crate::FailoverContext;
 use crate::table::{Table, to_ms};
 
 const TICKET: &str = "web";
-/// The limit is three round trips and two fsync calls, plus this margin.
+/// The overhead of a move must not exceed three round trips and two fsync calls, plus this margin.
 const OVERHEAD_MARGIN_MS: f64 = 5.0;
 const LOG_TIMEOUT: Duration = Duration::from_secs(2);
-/// booth refuses a grant until the target site has learned of the revoke.
+/// A grant is retried, because booth refuses it until the target site has learned of the revoke.
 const MAX_GRANT_ATTEMPTS: usize = 200;
 
 /// One sample per move, in milliseconds.

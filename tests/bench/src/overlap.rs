@@ -13,21 +13,21 @@ use tierce_rig::tierce::TwoSiteRig;
 use tierce_rig::{MonoTime, Random};
 
 use crate::FailoverContext;
-use crate::fault::{Fault, LEASE, OBSERVATION_TIME, restore_network, sleep_ms};
+use crate::fault::{LEASE, LeaseFault, OBSERVATION_TIME, restore_network, sleep_ms};
 use crate::table::{Table, to_ms};
 
 const TICKET: &str = "web";
 const RUNS_PER_FAULT: usize = 3;
 
 /// Each label becomes part of a row name.
-const FAULTS: [(Fault, &str); 7] = [
-    (Fault::Isolate, "cut"),
-    (Fault::Kill, "kill-9"),
-    (Fault::Freeze(LEASE.saturating_mul(3)), "sigstop-3-leases"),
-    (Fault::Restart, "restart-in-minority"),
-    (Fault::LostUpdates, "lost-updates"),
-    (Fault::PacketLoss, "loss-30-percent"),
-    (Fault::Reordering, "duplicated-reordered"),
+const FAULTS: [(LeaseFault, &str); 7] = [
+    (LeaseFault::Isolate, "cut"),
+    (LeaseFault::Kill, "kill-9"),
+    (LeaseFault::Freeze(LEASE.saturating_mul(3)), "sigstop-3-leases"),
+    (LeaseFault::Restart, "restart-in-minority"),
+    (LeaseFault::LostUpdates, "lost-updates"),
+    (LeaseFault::PacketLoss, "loss-30-percent"),
+    (LeaseFault::Reordering, "duplicated-reordered"),
 ];
 
 pub(crate) fn run(context: &FailoverContext, table: &mut Table) -> anyhow::Result<()> {
@@ -52,7 +52,7 @@ pub(crate) fn run(context: &FailoverContext, table: &mut Table) -> anyhow::Resul
             .add_row(format!("overlap.{label}"), "ms", overlap_ms(&ours), overlap_ms(&peer))
             .set_limit(0.0);
         row.set_note(format!("greatest of {RUNS_PER_FAULT} runs"));
-        if fault == Fault::Kill {
+        if fault == LeaseFault::Kill {
             row.set_note(format!(
                 "greatest of {RUNS_PER_FAULT} runs; booth's does not end, watched \
                  {OBSERVATION_TIME:?}"
@@ -97,7 +97,7 @@ fn measure_tierce(context: &FailoverContext) -> anyhow::Result<MaxOverlapByFault
 
 fn run_tierce_fault(
     cluster: &mut TwoSiteRig,
-    fault: Fault,
+    fault: LeaseFault,
     random: &mut Random,
 ) -> anyhow::Result<Duration> {
     let holder = cluster.wait_for_stable_holder(TICKET)?;
@@ -125,7 +125,7 @@ fn measure_booth(context: &FailoverContext) -> anyhow::Result<MaxOverlapByFault>
 
 fn run_booth_fault(
     booth: &mut BoothCluster,
-    fault: Fault,
+    fault: LeaseFault,
     random: &mut Random,
 ) -> anyhow::Result<Duration> {
     booth.reset_and_start()?;

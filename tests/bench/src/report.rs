@@ -18,8 +18,8 @@ pub(crate) struct ReportOptions {
 }
 
 impl ReportOptions {
-    /// Also writes `json` to the `--json` file. Returns `false` if `--check` is given and a limit
-    /// is exceeded.
+    /// Prints `table`, and writes `json` to the `--json` file if there is one. Returns `false` if
+    /// `--check` is given and a limit is exceeded.
     pub(crate) fn print_and_check(&self, table: &Table, json: &str) -> anyhow::Result<bool> {
         print!("{table}");
         if let Some(path) = &self.json {

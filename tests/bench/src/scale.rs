@@ -1,9 +1,9 @@
 //! Measures the idle cost of many tickets, and the time to take them all over from a dead site.
 //!
 //! The tickets have no resources. CPU time covers all processes of a machine, including children.
-//! The switch counts traffic on the holder's link in both directions. The ledger's leader has more
-//! traffic, so the limit applies to the sum of all links. A takeover is complete when the
-//! successor's status shows all tickets.
+//! Traffic is reported for the holder's link and for all links together. Only the total has a
+//! limit, because the traffic of one link depends on which member leads the ledger. A takeover is
+//! complete when the successor's status shows all tickets.
 //!
 //! booth runs with the shortest lease that sustains each ticket count. Its cost is per ticket and
 //! renewal, so a longer lease favours it; each row's note names the lease.
@@ -28,24 +28,24 @@ const MEASUREMENT_WINDOW: Duration = Duration::from_secs(12);
 /// Idle time between the last grant and the measurement.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 const GRANT_THREADS: usize = 16;
-/// Covers all tickets of the dead site. booth gets two lease times in addition.
+/// The time allowed for taking over all tickets of the dead site. booth gets two lease times more.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this time, booth is measured with the tickets granted so far.
 const BOOTH_GRANT_TIMEOUT: Duration = Duration::from_mins(4);
-/// Packet rate with 10,000 tickets relative to one ticket. Above 1 because two windows can differ
-/// by a few renewals.
+/// The limit for the packet rate with 10,000 tickets, relative to the rate with one. It is above 1
+/// because two measurement windows can differ by a few renewals.
 const MAX_PACKET_RATIO: f64 = 1.05;
 
 /// Ticket count, constructor of the options from a seed, and the row note.
-type BoothCase = (usize, fn(u64) -> booth::Options, &'static str);
+type BoothScaleCase = (usize, fn(u64) -> booth::Options, &'static str);
 
-const BOOTH_CASES: [BoothCase; 4] = [
+const BOOTH_CASES: [BoothScaleCase; 4] = [
     (10, booth::Options::with_1s_lease, "booth: 1 s"),
     (100, booth::Options::with_1s_lease, "booth: 1 s"),
     (300, two_second_lease, "booth: 2 s"),
     (1_000, booth::Options::with_30s_lease, "booth: 30 s"),
 ];
-const LONG_LEASE_BOOTH_CASES: [BoothCase; 2] = [
+const LONG_LEASE_BOOTH_CASES: [BoothScaleCase; 2] = [
     (10, booth::Options::with_30s_lease, "booth: 30 s"),
     (100, booth::Options::with_30s_lease, "booth: 30 s"),
 ];
@@ -141,15 +141,26 @@ fn add_result_rows(
         |c| Some(c.last_takeover_ms? - c.first_takeover_ms?),
         limit_at(10_000, 1_000.0),
     );
-    let lost = |c: &ScaleMetrics| c.tickets_held.saturating_sub(c.tickets_taken_over) as f64;
-    let peer_lost = peer.map(|(p, _)| lost(p));
-    let all = limit_at(10_000, 0.0);
+    let not_taken_over =
+        |c: &ScaleMetrics| c.tickets_held.saturating_sub(c.tickets_taken_over) as f64;
+    let peer_not_taken_over = peer.map(|(p, _)| not_taken_over(p));
+    let takeover_limit = limit_at(10_000, 0.0);
     table
-        .add_row(format!("scale.{n}.not-taken-over"), "tickets", lost(ours), peer_lost)
-        .set_limit(all);
-    let gone = |c: &ScaleMetrics| n.saturating_sub(c.tickets_held) as f64;
-    let peer_gone = peer.map(|(p, _)| gone(p));
-    table.add_row(format!("scale.{n}.lost-at-rest"), "tickets", gone(ours), peer_gone);
+        .add_row(
+            format!("scale.{n}.not-taken-over"),
+            "tickets",
+            not_taken_over(ours),
+            peer_not_taken_over,
+        )
+        .set_limit(takeover_limit);
+    let lost_while_idle = |c: &ScaleMetrics| n.saturating_sub(c.tickets_held) as f64;
+    let peer_lost_while_idle = peer.map(|(p, _)| lost_while_idle(p));
+    table.add_row(
+        format!("scale.{n}.lost-at-rest"),
+        "tickets",
+        lost_while_idle(ours),
+        peer_lost_while_idle,
+    );
 }
 
 fn add_booth_rows(table: &mut Table, n: usize, metrics: &ScaleMetrics, lease: &str) {

@@ -106,7 +106,8 @@ impl Table {
 }
 
 impl Row {
-    /// The limit is inclusive. A row without a value for Tierce misses it.
+    /// Sets the inclusive upper bound for Tierce's value. A row that has a limit but no such value
+    /// counts as a failure.
     pub(crate) fn set_limit(&mut self, limit: impl Into<Option<f64>>) -> &mut Self {
         self.limit = limit.into();
         self.meets_limit =

@@ -41,7 +41,8 @@ impl Testbed {
         !self.no_peer && BoothCluster::is_installed()
     }
 
-    /// A cluster with one witnessed ticket, T = 1 s and the calibrated link delay.
+    /// Returns the options for a cluster with a one-second lease, the calibrated link delay, and
+    /// one ticket that runs a witness service.
     pub(crate) fn one_ticket_options(&self, ticket: &str) -> tierce::TwoSiteOptions {
         let rule = LinkRule::delayed(self.host_info.link_delay);
         tierce::TwoSiteOptions {

@@ -30,7 +30,8 @@ pub(crate) struct PlanDiff {
     pub(crate) extra_orderings: Vec<(ActionKey, ActionKey)>,
     pub(crate) missing_status_lines: Vec<String>,
     pub(crate) extra_status_lines: Vec<String>,
-    /// A clone ends with several promoted instances, and with more than in Pacemaker's plan.
+    /// Whether Tierce's plan leaves a clone with several promoted instances, and with more of them
+    /// than Pacemaker's plan.
     pub(crate) ends_with_extra_primary: bool,
 }
 
@@ -76,8 +77,8 @@ impl PlanDiff {
         self.missing_actions.iter().any(|a| matches_operation(a, key_part))
     }
 
-    /// Also counts a transient second primary: a promote that is not ordered after a stop, demote
-    /// or fence.
+    /// Returns `true` if Tierce's plan ends with an extra primary, or could have one briefly
+    /// because a promote does not wait for a stop, demote or fence as it does in Pacemaker's plan.
     pub(crate) fn allows_second_primary(&self) -> bool {
         let early = |(a, b): &(ActionKey, ActionKey)| {
             is_fence_stop_or_demote(a) && matches_operation(b, "_promote_0")
@@ -210,7 +211,7 @@ fn section_lines(text: &str, title: &str) -> Vec<String> {
         let depth = line.len() - line.trim_start().len();
         let normalized: Vec<&str> = line.split_whitespace().collect();
         let normalized = normalized.join(" ");
-        ancestors.retain(|(diff, _)| *diff < depth);
+        ancestors.retain(|(ancestor_depth, _)| *ancestor_depth < depth);
         let parent = ancestors.last().map_or("", |(_, l)| l.as_str());
         out.push(format!("{parent} / {normalized}"));
         ancestors.push((depth, normalized));
@@ -242,7 +243,7 @@ impl NormalizedPlan {
                 .collect();
             nodes.push(GraphStep {
                 action: parse_action_key(action),
-                is_real: is_real_action(action),
+                is_real_action: is_real_action(action),
                 input_ids: before,
             });
         }
@@ -252,23 +253,24 @@ impl NormalizedPlan {
             .collect();
         let predecessors = transitive_closure(&inputs);
         let mut order = BTreeSet::new();
-        for (n, step) in nodes.iter().enumerate().filter(|(_, s)| s.is_real) {
-            for m in predecessors[n].iter().filter(|m| nodes[**m].is_real) {
+        for (n, step) in nodes.iter().enumerate().filter(|(_, s)| s.is_real_action) {
+            for m in predecessors[n].iter().filter(|m| nodes[**m].is_real_action) {
                 order.insert((nodes[*m].action.clone(), step.action.clone()));
             }
         }
-        let acts = count_occurrences(nodes.into_iter().filter(|s| s.is_real).map(|s| s.action));
-        Ok(Self { action_counts: acts, orderings: order })
+        let action_counts =
+            count_occurrences(nodes.into_iter().filter(|s| s.is_real_action).map(|s| s.action));
+        Ok(Self { action_counts, orderings: order })
     }
 }
 
 struct GraphStep {
     action: ActionKey,
-    is_real: bool,
+    is_real_action: bool,
     input_ids: Vec<String>,
 }
 
-/// Returns all direct and indirect predecessors of each step. Terminates on cycles.
+/// Returns all direct and indirect predecessors of each step. The graph may contain cycles.
 fn transitive_closure(inputs: &[Vec<usize>]) -> Vec<BTreeSet<usize>> {
     let mut predecessors = vec![BTreeSet::new(); inputs.len()];
     for (n, earlier) in predecessors.iter_mut().enumerate() {

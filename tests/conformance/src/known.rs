@@ -17,8 +17,8 @@ pub(crate) enum KnownDifference {
     DuplicateOrdering,
     /// Pacemaker keeps an interleaved clone away from only one instance of an anti-colocated clone.
     InterleavedAntiColocation,
-    /// A guest in maintenance whose host is lost cannot be fenced, and Pacemaker then stops the
-    /// fence devices permanently.
+    /// A guest node in maintenance cannot be fenced after its host is lost. Pacemaker then stops
+    /// the fence devices permanently.
     GuestInMaintenance,
 }
 
@@ -50,7 +50,7 @@ impl KnownDifference {
                 remove_selected(&mut document, find_anti_colocated_interleaves)
             }
             Self::GuestInMaintenance => {
-                remove_selected(&mut document, find_guest_maintenance_pairs)
+                remove_selected(&mut document, find_guest_maintenance_nvpairs)
             }
         };
         Ok(changed.then(|| document.to_xml()))
@@ -65,8 +65,8 @@ fn remove_selected(document: &mut Document, select: fn(&Document) -> Vec<NodeId>
     !selected.is_empty()
 }
 
-/// Applies only if fencing is enabled without a device or watchdog. Returns `true` if the CIB
-/// changed.
+/// Removes all ticket constraints if fencing is enabled but there is neither a fence device nor a
+/// watchdog. Returns `true` if the CIB changed.
 fn remove_tickets_if_unfenceable(document: &mut Document) -> bool {
     let option = |name: &str| {
         let pairs = document.root().descendants().filter(|e| e.name() == "nvpair");
@@ -88,8 +88,8 @@ fn elements_named<'d>(
     document.root().descendants().filter(move |e| e.name() == name)
 }
 
-/// Keeps the first ordering of each pair. A set that contains the pair is kept instead, because it
-/// also orders other resources.
+/// Returns each `rsc_order` whose two resources are already ordered by an earlier constraint or by
+/// one with resource sets. The latter is never returned, because it may order other resources too.
 fn find_duplicate_orders(document: &Document) -> Vec<NodeId> {
     let members = |order: Element<'_>| -> BTreeSet<String> {
         let references = order.descendants().filter(|e| e.name() == "resource_ref");
@@ -131,8 +131,9 @@ fn find_anti_colocated_interleaves(document: &Document) -> Vec<NodeId> {
         .collect()
 }
 
-/// Covers guest nodes and their VM resources. Returns nothing if the CIB has no fence device.
-fn find_guest_maintenance_pairs(document: &Document) -> Vec<NodeId> {
+/// Returns the `maintenance` and `is-managed` nvpairs of guest nodes and of their VM resources.
+/// Returns nothing if the CIB has no fence device.
+fn find_guest_maintenance_nvpairs(document: &Document) -> Vec<NodeId> {
     if !document.root().descendants().any(|e| e.attr("class") == Some("stonith")) {
         return Vec::new();
     }

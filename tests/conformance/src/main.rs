@@ -32,7 +32,7 @@ use events::Scenario;
 use generate::FeatureTier;
 use known::KnownDifference;
 use simulator::{SimulationFailure, SimulationOutput, Simulator};
-use stats::{AgreementStats, CaseLabel, Verdict};
+use stats::{AgreementStats, CaseLabel, ComparisonVerdict};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum CibSource {
@@ -51,8 +51,8 @@ enum CibSource {
          hung; 2 the comparison could not run."
 )]
 struct Args {
-    /// How CIBs are generated. `events` requires the same final state, with no second primary,
-    /// missing fence or missing stop.
+    /// How CIBs are generated. With `events`, agreement means the same final state, and any second
+    /// primary, missing fence or missing stop fails the run.
     #[arg(long, value_enum, default_value = "random")]
     source: CibSource,
     /// Number of seeds to test.
@@ -90,7 +90,8 @@ struct Args {
     jobs: usize,
 }
 
-/// The recorded seeds and agreement limits depend on this exact mapping.
+/// Changing this formula would change the CIB of every seed, and so invalidate the recorded seeds
+/// and agreement limits.
 fn seeded_rng(seed: u64) -> Random {
     Random::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5eed)
 }
@@ -173,7 +174,7 @@ impl DifferentialTest<'_> {
             if seed >= self.args.seed + self.args.cases {
                 return Ok(());
             }
-            let record = |case: &CaseLabel, verdict: Verdict| {
+            let record = |case: &CaseLabel, verdict: ComparisonVerdict| {
                 let mut stats = stats.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
                 stats.record_verdict(case, verdict);
                 stats.print_progress_if_due(started_at.elapsed());
@@ -197,7 +198,7 @@ impl DifferentialTest<'_> {
         &self,
         seed: u64,
         dir: &Path,
-        record: impl Fn(&CaseLabel, Verdict),
+        record: impl Fn(&CaseLabel, ComparisonVerdict),
     ) -> Result<()> {
         let mut scenario = Scenario::from_seed(seed);
         for n in 0..events::STATES_PER_SCENARIO {
@@ -222,24 +223,25 @@ impl DifferentialTest<'_> {
         Ok(())
     }
 
-    /// Also classifies a disagreement, and saves it unless it is a known difference.
+    /// Compares Tierce's plan for `cib` with Pacemaker's result `peer`. A disagreement that is not
+    /// a known difference is saved if `--keep` is given.
     fn check_case(
         &self,
         case: &CaseLabel,
         cib: &str,
         peer: Result<&SimulationOutput, &SimulationFailure>,
         dir: &Path,
-    ) -> Result<Verdict> {
+    ) -> Result<ComparisonVerdict> {
         let verdict = self.compare_with_peer(peer, cib, dir)?;
-        let Verdict::Differs(diff) = &verdict else { return Ok(verdict) };
+        let ComparisonVerdict::Differs(diff) = &verdict else { return Ok(verdict) };
         if let Some(known) = self.find_known_difference(cib, dir)? {
-            return Ok(Verdict::KnownDifference(known));
+            return Ok(ComparisonVerdict::KnownDifference(known));
         }
         self.save_disagreement(case, cib, diff, dir)?;
         Ok(verdict)
     }
 
-    fn run_both_and_compare(&self, cib: &str, dir: &Path) -> Result<Verdict> {
+    fn run_both_and_compare(&self, cib: &str, dir: &Path) -> Result<ComparisonVerdict> {
         let peer = self.pacemaker.simulate(cib, dir, "peer")?;
         self.compare_with_peer(peer.as_ref(), cib, dir)
     }
@@ -250,27 +252,29 @@ impl DifferentialTest<'_> {
         peer: Result<&SimulationOutput, &SimulationFailure>,
         cib: &str,
         dir: &Path,
-    ) -> Result<Verdict> {
+    ) -> Result<ComparisonVerdict> {
         let peer = match peer {
             Ok(output) => output,
             Err(SimulationFailure::Refused(reason) | SimulationFailure::Crashed(reason)) => {
-                return Ok(Verdict::PeerFailed(reason.clone()));
+                return Ok(ComparisonVerdict::PeerFailed(reason.clone()));
             }
             Err(SimulationFailure::TimedOut) => {
-                return Ok(Verdict::PeerFailed("timed out".to_owned()));
+                return Ok(ComparisonVerdict::PeerFailed("timed out".to_owned()));
             }
         };
         Ok(match self.tierce.simulate(cib, dir, "ours")? {
             Ok(ours) => {
                 let difference = compare_plans(peer, &ours)?;
                 match difference.most_severe_kind() {
-                    None => Verdict::Same,
-                    Some(_) => Verdict::Differs(difference),
+                    None => ComparisonVerdict::Same,
+                    Some(_) => ComparisonVerdict::Differs(difference),
                 }
             }
-            Err(SimulationFailure::Refused(reason)) => Verdict::Refused(reason),
-            Err(SimulationFailure::Crashed(reason)) => Verdict::CrashedOrHung(reason),
-            Err(SimulationFailure::TimedOut) => Verdict::CrashedOrHung("timed out".to_owned()),
+            Err(SimulationFailure::Refused(reason)) => ComparisonVerdict::Refused(reason),
+            Err(SimulationFailure::Crashed(reason)) => ComparisonVerdict::CrashedOrHung(reason),
+            Err(SimulationFailure::TimedOut) => {
+                ComparisonVerdict::CrashedOrHung("timed out".to_owned())
+            }
         })
     }
 
@@ -279,10 +283,10 @@ impl DifferentialTest<'_> {
         for known in KnownDifference::ALL {
             let Some(changed) = known.remove_cause(cib)? else { continue };
             let agree = match self.run_both_and_compare(&changed, dir)? {
-                Verdict::Same => true,
+                ComparisonVerdict::Same => true,
                 // Monitors and probes always differ with guest nodes, so compare only the final
                 // status.
-                Verdict::Differs(diff) => {
+                ComparisonVerdict::Differs(diff) => {
                     known == KnownDifference::GuestInMaintenance && diff.has_same_final_status()
                 }
                 _ => false,
@@ -315,11 +319,13 @@ impl DifferentialTest<'_> {
                 // The smaller CIB must still show part of the original disagreement.
                 let overlaps =
                     |diff: &PlanDiff| diff.format_lines().iter().any(|l| original.contains(l));
-                Ok(
-                    matches!(verdict, Verdict::Differs(diff) if diff.most_severe_kind() == kind && overlaps(&diff)),
-                )
+                Ok(matches!(
+                    verdict,
+                    ComparisonVerdict::Differs(diff)
+                        if diff.most_severe_kind() == kind && overlaps(&diff)
+                ))
             })?;
-            if let Verdict::Differs(diff) = self.run_both_and_compare(&small, dir)? {
+            if let ComparisonVerdict::Differs(diff) = self.run_both_and_compare(&small, dir)? {
                 lines.push("minimized:".to_owned());
                 lines.extend(diff.format_lines());
             }

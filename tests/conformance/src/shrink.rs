@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use tierce_cib::xml::{Document, Element, NodeId};
 
-/// Bounds the time, since each attempt runs both schedulers.
-const MAX_ATTEMPTS: usize = 600;
+/// Limits how long shrinking takes, because each attempted removal runs both schedulers.
+const MAX_REMOVAL_ATTEMPTS: usize = 600;
 
 /// Returns the smallest CIB found that satisfies `reproduces`. `text` itself must satisfy it.
 pub(crate) fn shrink_cib(
@@ -33,7 +33,7 @@ pub(crate) fn shrink_cib(
             candidate.remove(id);
             remove_dangling_references(&mut candidate);
             attempts += 1;
-            if attempts > MAX_ATTEMPTS {
+            if attempts > MAX_REMOVAL_ATTEMPTS {
                 return Ok(current.to_xml());
             }
             if reproduces(&candidate.to_xml())? {
@@ -78,7 +78,8 @@ fn remove_dangling_references(document: &mut Document) {
             "rsc_colocation" => vec![e.attr("rsc"), e.attr("with-rsc")],
             "rsc_order" => vec![e.attr("first"), e.attr("then")],
             "resource_ref" | "obj_ref" => vec![e.id()],
-            // A leftover history would turn the resource into an orphan, which is a different case.
+            // The history of a removed resource must go too, or the scheduler would treat the
+            // resource as an orphan and plan differently.
             "lrm_resource" => vec![e.id().and_then(|id| id.split(':').next())],
             // An empty clone or group is invalid.
             "clone" | "group" => {

@@ -22,7 +22,8 @@ pub(crate) struct SimulationOutput {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SimulationFailure {
-    /// An orderly failure. Holds the exit code and the first line of stderr.
+    /// The process exited with an error code but did not panic. Holds the code and the first line
+    /// of stderr.
     Refused(String),
     /// The process panicked or was killed by a signal.
     Crashed(String),

@@ -20,7 +20,7 @@ pub(crate) struct CaseLabel {
     pub(crate) event: String,
 }
 
-pub(crate) enum Verdict {
+pub(crate) enum ComparisonVerdict {
     Same,
     Differs(PlanDiff),
     /// The difference is documented in docs/scheduler.md.
@@ -71,7 +71,8 @@ impl VerdictCounts {
             + self.crashed_or_hung
     }
 
-    /// Returns 0 if no case was compared.
+    /// Returns the percentage of compared cases that remain after `excluded` of them are
+    /// subtracted, or 0 if no case was compared.
     fn percent_excluding(&self, excluded: u64) -> f64 {
         let total = self.total();
         if total == 0 { 0.0 } else { 100.0 * (total - excluded) as f64 / total as f64 }
@@ -117,32 +118,32 @@ impl VerdictCounts {
 }
 
 impl AgreementStats {
-    pub(crate) fn record_verdict(&mut self, case: &CaseLabel, verdict: Verdict) {
+    pub(crate) fn record_verdict(&mut self, case: &CaseLabel, verdict: ComparisonVerdict) {
         let counts = self.counts_by_group.entry(case.group.clone()).or_default();
         let message = match verdict {
-            Verdict::Same => {
+            ComparisonVerdict::Same => {
                 counts.identical += 1;
                 return;
             }
-            Verdict::PeerFailed(reason) => {
+            ComparisonVerdict::PeerFailed(reason) => {
                 *self.peer_failures_by_reason.entry(reason).or_default() += 1;
                 return;
             }
-            Verdict::Refused(reason) => {
+            ComparisonVerdict::Refused(reason) => {
                 counts.refused += 1;
                 *self.refusals_by_reason.entry(reason.clone()).or_default() += 1;
                 format!("refused: {reason}")
             }
-            Verdict::KnownDifference(known) => {
+            ComparisonVerdict::KnownDifference(known) => {
                 counts.known_diffs += 1;
                 *self.known_by_name.entry(known.name()).or_default() += 1;
                 format!("known: {}", known.name())
             }
-            Verdict::Differs(diff) => {
+            ComparisonVerdict::Differs(diff) => {
                 counts.record_diff(&diff);
                 diff.format_lines().join("; ")
             }
-            Verdict::CrashedOrHung(reason) => {
+            ComparisonVerdict::CrashedOrHung(reason) => {
                 counts.crashed_or_hung += 1;
                 self.has_crashed_or_hung = true;
                 format!("TIERCE FAILED: {reason}")

@@ -1,4 +1,5 @@
-//! Runs the test matrix of agents, devices, actions and faults. Each combination is a *cell*.
+//! Runs the test matrix of fence agents, devices, actions and faults. Each combination is one
+//! `TestCase`, which the output and the documentation call a *cell*.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -45,43 +46,44 @@ pub(crate) struct Options {
     verbose: bool,
 }
 
-fn select_cells(options: &Options, known: &KnownFindings) -> anyhow::Result<Vec<TestCase>> {
+fn select_test_cases(options: &Options, known: &KnownFindings) -> anyhow::Result<Vec<TestCase>> {
     let scripts = match &options.file {
         Some(path) => vec![DeviceScript::read(path)?],
         None => load_device_library()?,
     };
-    let mut cells = Vec::new();
+    let mut cases = Vec::new();
     for script in &scripts {
         let (cold, action) = (options.cold, options.action.clone());
         let base = TestCase { action, cold_start: cold, ..TestCase::new(script, Fault::NONE) };
         let faults = Fault::all_applicable(script, base.transport).into_iter();
-        cells.extend(faults.map(|fault| TestCase { fault, ..base.clone() }));
+        cases.extend(faults.map(|fault| TestCase { fault, ..base.clone() }));
         let agents = script.agents[1..].iter().cloned();
-        cells.extend(agents.map(|agent| TestCase { agent, ..base.clone() }));
-        cells.extend(
-            script.transports[1..].iter().map(|&wire| TestCase { transport: wire, ..base.clone() }),
+        cases.extend(agents.map(|agent| TestCase { agent, ..base.clone() }));
+        cases.extend(
+            script.transports[1..].iter().map(|&transport| TestCase { transport, ..base.clone() }),
         );
     }
-    ensure_names_exist("agent", &options.agent, cells.iter().map(|cell| cell.agent.clone()))?;
+    ensure_names_exist("agent", &options.agent, cases.iter().map(|case| case.agent.clone()))?;
     ensure_names_exist(
         "device",
         &options.device,
-        cells.iter().map(|cell| cell.script.name.clone()),
+        cases.iter().map(|case| case.script.name.clone()),
     )?;
-    ensure_names_exist("fault", &options.fault, cells.iter().map(|cell| cell.fault.to_string()))?;
+    ensure_names_exist("fault", &options.fault, cases.iter().map(|case| case.fault.to_string()))?;
     let passes_filter =
         |filter: &[String], name: &String| filter.is_empty() || filter.contains(name);
-    cells.retain(|cell| {
-        passes_filter(&options.agent, &cell.agent)
-            && passes_filter(&options.device, &cell.script.name)
-            && passes_filter(&options.fault, &cell.fault.to_string())
-            && (!options.quick || cell.fault == Fault::NONE || known.expects_serious_finding(cell))
+    cases.retain(|case| {
+        passes_filter(&options.agent, &case.agent)
+            && passes_filter(&options.device, &case.script.name)
+            && passes_filter(&options.fault, &case.fault.to_string())
+            && (!options.quick || case.fault == Fault::NONE || known.expects_serious_finding(case))
     });
-    ensure!(!cells.is_empty(), "no device has this agent and fault; see docs/fence-simulator.md");
-    Ok(cells)
+    ensure!(!cases.is_empty(), "no device has this agent and fault; see docs/fence-simulator.md");
+    Ok(cases)
 }
 
-/// A misspelt name must not shorten a run silently.
+/// Fails if one of `names` is not in `available`, so that a misspelt filter cannot silently skip
+/// test cases.
 fn ensure_names_exist(
     kind: &str,
     names: &[String],
@@ -104,42 +106,49 @@ pub(crate) fn run(options: &Options, jobs: usize) -> anyhow::Result<bool> {
         return recorded::check_read_only_device(&script);
     }
     let known = KnownFindings::load()?;
-    let cells = select_cells(options, &known)?;
+    let cases = select_test_cases(options, &known)?;
     let mut store = ResultStore::open(options.json.as_deref())?;
     let remaining: Vec<_> =
-        cells.iter().filter(|cell| !store.by_cell_name.contains_key(&cell.name())).collect();
+        cases.iter().filter(|case| !store.by_case_name.contains_key(&case.name())).collect();
     let action = options.action.as_deref().unwrap_or("off");
     let completed = AtomicUsize::new(0);
-    let new = pool::map_parallel(&remaining, jobs, |worker, cell| {
-        // An agent that never ran cannot report a false result, so the cell would pass vacuously.
-        let ran = |row: &CaseResult| row.calls.iter().any(|call| call.action == action);
-        let incomplete =
-            |row: &CaseResult| !ran(row) || !known.diff_against(cell, row).missing.is_empty();
-        let mut row = worker.run_with_retry(cell, incomplete)?;
-        ensure!(ran(&row), "the agent did not start in {}: {:?}", row.case_name, row.calls);
+    let new = pool::map_parallel(&remaining, jobs, |worker, case| {
+        // Require that the agent ran. Otherwise it could not report a false result, and the test
+        // case would pass without testing anything.
+        let ran = |result: &CaseResult| result.calls.iter().any(|call| call.action == action);
+        let incomplete = |result: &CaseResult| {
+            !ran(result) || !known.diff_against(case, result).missing.is_empty()
+        };
+        let mut result = worker.run_with_retry(case, incomplete)?;
+        ensure!(
+            ran(&result),
+            "the agent did not start in {}: {:?}",
+            result.case_name,
+            result.calls
+        );
         if options.verbose {
-            println!("{}: {}\n  {}", row.case_name, row.verdict, row.format_transcript());
+            println!("{}: {}\n  {}", result.case_name, result.verdict, result.format_transcript());
         }
-        row.transcript = Vec::new();
-        store.append(&row)?;
+        result.transcript = Vec::new();
+        store.append(&result)?;
         let completed = completed.fetch_add(1, Ordering::Relaxed) + 1;
         if completed.is_multiple_of(50) {
             eprintln!("{completed} of {} cells", remaining.len());
         }
-        Ok((row.case_name.clone(), row))
+        Ok((result.case_name.clone(), result))
     })?;
-    store.by_cell_name.extend(new);
+    store.by_case_name.extend(new);
     let results: Vec<_> =
-        cells.iter().map(|cell| (cell, &store.by_cell_name[&cell.name()])).collect();
+        cases.iter().map(|case| (case, &store.by_case_name[&case.name()])).collect();
     print_summary(&results);
     let mut agrees = true;
-    for (cell, row) in results {
-        let difference = known.diff_against(cell, row);
+    for (case, result) in results {
+        let difference = known.diff_against(case, result);
         let new = difference.unexpected.iter().map(|finding| ("was not expected", finding));
         for (problem, finding) in
             new.chain(difference.missing.iter().map(|finding| ("was not found", finding)))
         {
-            println!("FAILED: {}: {finding} {problem}", row.case_name);
+            println!("FAILED: {}: {finding} {problem}", result.case_name);
             agrees = false;
         }
     }
@@ -152,25 +161,25 @@ pub(crate) fn run(options: &Options, jobs: usize) -> anyhow::Result<bool> {
 fn print_summary(results: &[(&TestCase, &CaseResult)]) {
     let print_row = |device: &str, agent: &str, rows: &[&(&TestCase, &CaseResult)]| {
         let count = |predicate: fn(&CaseResult) -> bool| {
-            rows.iter().filter(|(_, row)| predicate(row)).count()
+            rows.iter().filter(|(_, result)| predicate(result)).count()
         };
-        let calls = rows.iter().flat_map(|(_, row)| &row.calls);
+        let calls = rows.iter().flat_map(|(_, result)| &result.calls);
         println!(
             "{device:<20} {agent:<22} {:>5} {:>5} {:>6} {:>7} {:>9} {:>10} {:>4}",
             rows.len(),
             calls.filter(|call| call.action != "metadata").count(),
-            count(|row| row.verdict == "dead" && !row.target_alive),
-            count(|row| row.agent_crashed),
-            count(|row| row.false_off),
+            count(|result| result.verdict == "dead" && !result.target_alive),
+            count(|result| result.agent_crashed),
+            count(|result| result.false_off),
             count(CaseResult::is_false_dead),
-            count(|row| row.switched_other_plug),
+            count(|result| result.switched_other_plug),
         );
     };
     let columns = "cells calls proofs crashes false-off false-dead harm";
     println!("{:<20} {:<22} {columns}", "device", "agent");
-    let pairs = results.iter().map(|(cell, _)| (&cell.script.name, &cell.agent));
+    let pairs = results.iter().map(|(case, _)| (&case.script.name, &case.agent));
     for pair in pairs.collect::<BTreeSet<_>>() {
-        let rows = results.iter().filter(|(cell, _)| (&cell.script.name, &cell.agent) == pair);
+        let rows = results.iter().filter(|(case, _)| (&case.script.name, &case.agent) == pair);
         print_row(pair.0, pair.1, &rows.collect::<Vec<_>>());
     }
     print_row("all", "", &results.iter().collect::<Vec<_>>());

@@ -1,10 +1,13 @@
-//! Replays public captures of real devices. They are converted at test time, because their licence
-//! keeps them out of the repository.
+//! Replays public captures of real devices to fence agents. The captures are converted at test
+//! time, because their licence keeps them out of the repository.
 //!
-//! A dialogue becomes a chain of screens. It has no power model, so only the agent runs, and its
-//! output must match the file's name. An SNMP walk supplies plugs and objects to each matching
-//! device file, and Tierce then fences. IF-MIB walks are so numerous that each gets a single agent
-//! call, which must shut down exactly one port.
+//! A *dialogue* is a recorded session of an agent with a device, and is replayed in order. It has
+//! no power model, so the agent runs without Tierce and must print the result that the capture's
+//! file name implies.
+//!
+//! An *SNMP walk* supplies plugs and objects to each matching device file, and Tierce then fences
+//! with that device. Walks of network switches (IF-MIB) are so numerous that each gets a single
+//! agent call, which must shut down exactly one port.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -19,12 +22,13 @@ use crate::fault::{DeviceFaultKind, Fault};
 use crate::known::KnownFindings;
 use crate::pool;
 use crate::script::{
-    DeviceScript, DeviceTransport, Origin, PowerLabels, Rule, list_dir_sorted, load_device_library,
+    DeviceScript, DeviceTransport, PowerLabels, ResponseRule, ScriptOrigin, list_dir_sorted,
+    load_device_library,
 };
 use crate::worker::{CaseResult, TestCase};
 
-/// Each entry is (file stem, action, expected output). Some recordings of "off" and "already-off"
-/// have swapped names, so both accept either success message.
+/// Each entry is (file stem, action, text that the output must contain). Some recordings of "off"
+/// and "already-off" have swapped names, so both accept either success message.
 const DIALOGUE_EXPECTATIONS: &[(&str, &str, &str)] = &[
     ("already-off", "off", " OFF"),
     ("already-on", "on", " ON"),
@@ -48,7 +52,7 @@ fn list_files_recursively(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
 }
 
 /// Each line has a time, a sender and hex bytes, separated by tabs. Returns the greeting and rules.
-fn parse_terminal_capture(text: &str) -> anyhow::Result<(String, Vec<Rule>)> {
+fn parse_terminal_capture(text: &str) -> anyhow::Result<(String, Vec<ResponseRule>)> {
     let negotiation = Regex::new("(?s)\u{ff}\u{fa}.*?\u{ff}\u{f0}|\u{ff}[\u{fb}-\u{fe}].")?;
     let mut turns: Vec<(bool, String)> = Vec::new();
     for line in text.lines() {
@@ -60,18 +64,18 @@ fn parse_terminal_capture(text: &str) -> anyhow::Result<(String, Vec<Rule>)> {
             _ => turns.push((sender == "client", text.collect())),
         }
     }
-    let (mut greeting, mut rules) = (String::new(), Vec::<Rule>::new());
+    let (mut greeting, mut rules) = (String::new(), Vec::<ResponseRule>::new());
     for (client, text) in turns {
         let mut text = negotiation.replace_all(&text, "").replace("\r\n", "\n");
         text.retain(|c| c.is_ascii() && c != '\0');
         if client {
-            // An empty line gets no rule. Its response is sent early and waits in the agent's
-            // buffer.
+            // An empty input line gets no rule. The device's answer to it is appended to the
+            // previous response, and waits in the agent's buffer until the agent reads it.
             let lines = text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty());
-            rules.extend(lines.map(|line| Rule {
+            rules.extend(lines.map(|line| ResponseRule {
                 request_pattern: escape(line),
                 matches_keypress: line.contains(char::is_control),
-                ..Rule::default()
+                ..ResponseRule::default()
             }));
         } else {
             *rules.last_mut().map_or(&mut greeting, |rule| &mut rule.response_template) += &text;
@@ -80,23 +84,24 @@ fn parse_terminal_capture(text: &str) -> anyhow::Result<(String, Vec<Rule>)> {
     Ok((greeting, rules))
 }
 
-/// Parses calls of a tool or of libcurl. Rules match only the end of a call, because the start
-/// contains the recorded addresses.
-fn parse_call_capture(text: &str) -> anyhow::Result<Vec<Rule>> {
+/// Parses a JSON capture of an agent's calls to an external tool or to libcurl. Each rule matches
+/// only the last argument or the URL path, because the rest contains the recorded device's address.
+fn parse_call_capture(text: &str) -> anyhow::Result<Vec<ResponseRule>> {
     let rule = |call: &Value| {
         let (request, response) = (&call["request"], &call["response"]);
         let (last, body, status) = if let Some(args) = request["argv"].as_array() {
             (args.last()?.as_str()?, &response["stdout"], &response["return_code"])
         } else {
-            // These are libcurl's numbers for the URL and for the HTTP status.
+            // The keys are libcurl's constants `CURLOPT_URL` (10002) and `CURLINFO_RESPONSE_CODE`
+            // (2097154).
             let path = request["10002"].as_str()?.splitn(4, '/').last()?;
             (path, &response["output"], &response["2097154"])
         };
-        Some(Rule {
+        Some(ResponseRule {
             request_pattern: format!(".*{}", escape(last)),
             response_template: body.as_str().unwrap_or_default().to_owned(),
             status: status.as_u64().map(|status| status as u16),
-            ..Rule::default()
+            ..ResponseRule::default()
         })
     };
     let calls: Vec<Value> = serde_json::from_str(text)?;
@@ -147,7 +152,7 @@ fn load_dialogue(dir: &Path, path: &Path) -> anyhow::Result<(TestCase, &'static 
     }
     let script = DeviceScript {
         description: name.clone(),
-        origin: Origin::Capture,
+        origin: ScriptOrigin::Capture,
         agents: vec![format!("fence_{agent}")],
         name,
         transports: vec![transport],
@@ -163,7 +168,7 @@ fn load_dialogue(dir: &Path, path: &Path) -> anyhow::Result<(TestCase, &'static 
         no_echo: true,
         only_cr_ends_line: false,
         screens: BTreeMap::new(),
-        missing_plug_rule: Rule::default(),
+        missing_plug_rule: ResponseRule::default(),
         oids: BTreeMap::new(),
         rules,
     };
@@ -173,11 +178,12 @@ fn load_dialogue(dir: &Path, path: &Path) -> anyhow::Result<(TestCase, &'static 
     ))
 }
 
-/// Converts integers, strings and OIDs to the `[oids]` format, and skips all other types.
+/// Converts lines of a `.snmprec` file to the `[oids]` table of a device file. Objects other than
+/// integers, strings and OIDs are skipped.
 fn parse_snmp_objects<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMap<String, String> {
     let object = |line: &str| {
         let [oid, tag, value] = line.splitn(3, '|').collect::<Vec<_>>()[..] else { return None };
-        // snmpsim marks an object that can be written, and gives its first value.
+        // snmpsim stores a writable object as `TAG:writecache|value=INITIAL`.
         let writable = tag.strip_suffix(":writecache").zip(value.strip_prefix("value="));
         let (tag, value) = writable.unwrap_or((tag, value));
         let value = match tag {
@@ -192,9 +198,13 @@ fn parse_snmp_objects<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMap<Stri
     lines.filter_map(object).collect()
 }
 
-/// Combines the device file `template` with the plugs and objects of an SNMP walk. Returns no cells
-/// if the walk lacks that device's power-state column.
-fn cells_from_snmp_walk(template: &DeviceScript, path: &Path, lines: &[&str]) -> Vec<TestCase> {
+/// Combines the device file `template` with the plugs and objects of an SNMP walk. Returns no test
+/// cases if the walk lacks that device's power-state column.
+fn test_cases_from_snmp_walk(
+    template: &DeviceScript,
+    path: &Path,
+    lines: &[&str],
+) -> Vec<TestCase> {
     let state = template.oids.iter().find(|(_, value)| *value == "i ${power}");
     let Some((state, column)) =
         state.and_then(|(oid, _)| Some((oid, oid.strip_suffix("${plug}")?)))
@@ -206,7 +216,7 @@ fn cells_from_snmp_walk(template: &DeviceScript, path: &Path, lines: &[&str]) ->
     // A recording may contain a table twice.
     let mut seen = BTreeSet::new();
     let plugs: Vec<_> = ids.filter(|id| seen.insert(*id)).map(str::to_owned).collect();
-    let (device, from) = (path.display().to_string(), Origin::Capture);
+    let (device, from) = (path.display().to_string(), ScriptOrigin::Capture);
     let mut script = DeviceScript { description: device, origin: from, plugs, ..template.clone() };
     if template.agents[0] == "fence_ifmib" && !script.plugs.is_empty() {
         script.oids = parse_snmp_objects(under(IF_DESCR_OID));
@@ -222,7 +232,8 @@ fn cells_from_snmp_walk(template: &DeviceScript, path: &Path, lines: &[&str]) ->
         return Vec::new();
     }
     script.oids = parse_snmp_objects(lines.iter().copied());
-    // The states come from the model. So do the names by which the agent finds a plug.
+    // Replace the captured power states and plug names with the template's placeholders, so that
+    // they follow the power model.
     for (oid, value) in &template.oids {
         if oid == state || value.contains("${plug}") {
             script
@@ -239,7 +250,8 @@ fn cells_from_snmp_walk(template: &DeviceScript, path: &Path, lines: &[&str]) ->
     faults.into_iter().map(|fault| TestCase::new(&script, fault)).collect()
 }
 
-/// Returns `None` if the name is ambiguous or the agent would misparse it. The index is used then.
+/// Returns the `ifDescr` name of the port at `index`. Returns `None` if the name is missing,
+/// ambiguous or one that the agent would misparse; the port is then addressed by its index.
 fn usable_port_name(names: &BTreeMap<String, String>, index: &str) -> Option<String> {
     let value = names.get(&format!("{IF_DESCR_OID}{index}"))?;
     let name = value.strip_prefix("s ")?;
@@ -257,56 +269,56 @@ pub(crate) fn run(dir: &Path, jobs: usize) -> anyhow::Result<bool> {
         let name = || path.display().to_string();
         match path.extension().and_then(|end| end.to_str()) {
             Some("log") => {
-                let (cell, message) =
+                let (case, message) =
                     load_dialogue(&dir.join("dialogues"), &path).with_context(name)?;
-                tasks.push((cell, "dialogues", Some(message)));
+                tasks.push((case, "dialogues", Some(message)));
             }
             Some("snmprec") => {
                 let bytes = std::fs::read(&path).with_context(name)?;
                 let text = String::from_utf8_lossy(&bytes);
                 let lines: Vec<_> = text.lines().collect();
-                for cell in library
+                for case in library
                     .iter()
-                    .flat_map(|template| cells_from_snmp_walk(template, &path, &lines))
+                    .flat_map(|template| test_cases_from_snmp_walk(template, &path, &lines))
                 {
-                    let (category, message) = match (&cell.action, &cell.script.target_alias) {
+                    let (category, message) = match (&case.action, &case.script.target_alias) {
                         (None, _) => ("cells on SNMP walks", None),
                         (_, None) => ("IF-MIB devices, by a port's index", Some("Powered OFF")),
                         (_, Some(_)) => ("IF-MIB devices, by a port's name", Some("Powered OFF")),
                     };
-                    tasks.push((cell, category, message));
+                    tasks.push((case, category, message));
                 }
             }
             _ => {}
         }
     }
     let completed = AtomicUsize::new(0);
-    let results = pool::map_parallel(&tasks, jobs, |worker, (cell, category, expected)| {
-        let passed = |row: &CaseResult| {
+    let results = pool::map_parallel(&tasks, jobs, |worker, (case, category, expected)| {
+        let passed = |result: &CaseResult| {
             if let Some(message) = expected {
                 // Only SNMP walks have a power model to check the agent's output against.
-                let matches_model = cell.transport != DeviceTransport::Snmp
-                    || !(row.target_alive || row.switched_other_plug);
-                return row.verdict == "done"
-                    && row.calls[0].output.contains(message)
+                let matches_model = case.transport != DeviceTransport::Snmp
+                    || !(result.target_alive || result.switched_other_plug);
+                return result.verdict == "done"
+                    && result.calls[0].output.contains(message)
                     && matches_model;
             }
-            let difference = known.diff_against(cell, row);
+            let difference = known.diff_against(case, result);
             difference.unexpected.is_empty() && difference.missing.is_empty()
         };
-        let row = worker.run_with_retry(cell, |row| !passed(row))?;
-        if !passed(&row) {
-            let last = row.transcript.iter().rev().take(3).collect::<Vec<_>>();
+        let result = worker.run_with_retry(case, |result| !passed(result))?;
+        if !passed(&result) {
+            let last = result.transcript.iter().rev().take(3).collect::<Vec<_>>();
             println!(
                 "FAILED: {}: {}: {:?} {last:?}",
-                cell.script.description, row.case_name, row.calls
+                case.script.description, result.case_name, result.calls
             );
         }
         let completed = completed.fetch_add(1, Ordering::Relaxed) + 1;
         if completed.is_multiple_of(50) {
             eprintln!("{completed} of {} cells", tasks.len());
         }
-        Ok((*category, passed(&row)))
+        Ok((*category, passed(&result)))
     })?;
     for category in results.iter().map(|(category, _)| *category).collect::<BTreeSet<_>>() {
         let matching: Vec<_> = results.iter().filter(|(kind, _)| *kind == category).collect();

@@ -10,7 +10,7 @@ use tierce_tests::random::Random;
 
 use crate::fault::{DeviceFaultKind, Fault, InjectedError, maybe_pick_fault};
 use crate::model::{Plug, PlugPower, PowerModel, TARGET_PLUG};
-use crate::script::{DeviceScript, Rule, SwitchAction};
+use crate::script::{DeviceScript, ResponseRule, SwitchAction};
 
 /// For each OID, the template of its value and the plug that it belongs to.
 pub(crate) type SnmpObjects = BTreeMap<Vec<u32>, (String, Option<usize>)>;
@@ -21,7 +21,8 @@ pub(crate) struct DeviceResponse {
     /// Byte offset of the target's power state in `text`, where a truncation or pause does most
     /// harm.
     state_offset: Option<usize>,
-    /// Faults affect only such responses, or no agent would get past the login.
+    /// Whether the response describes or switches a plug. `apply_fault` alters only such responses,
+    /// because otherwise no agent would get past the login.
     concerns_plugs: bool,
     pub(crate) status: Option<u16>,
     pub(crate) header: Option<String>,
@@ -97,7 +98,7 @@ impl SharedDevice {
 
 impl Device {
     pub(crate) fn new(script: DeviceScript) -> anyhow::Result<Self> {
-        let pattern = |rule: &Rule| {
+        let pattern = |rule: &ResponseRule| {
             Regex::new(&format!("^(?:{})$", rule.request_pattern))
                 .with_context(|| rule.request_pattern.clone())
         };
@@ -139,7 +140,8 @@ impl Device {
                 target.name = format!("db {} site", self.script.power_labels.off);
             }
             DeviceFaultKind::NotUtf8 => "caf\u{e9}".clone_into(&mut target.name),
-            // Add a decoy whose ID is the first word of the target's, to catch missing quotes.
+            // Put a space into the target's ID, and add a decoy plug whose ID is the part before
+            // the space. An agent that does not quote the ID then switches the decoy.
             DeviceFaultKind::NameWithSpace => {
                 target.id += " b";
                 plugs.insert(1, other);
@@ -184,8 +186,8 @@ impl Device {
         is_keypress: bool,
     ) -> Option<DeviceResponse> {
         let (script, patterns) = (Arc::clone(&self.script), Arc::clone(&self.rule_patterns));
-        let applies = |rule: &Rule| {
-            rule.screen.as_ref().is_none_or(|index| *index == session.screen)
+        let applies = |rule: &ResponseRule| {
+            rule.screen.as_ref().is_none_or(|screen| *screen == session.screen)
                 && self.model.plugs.len() > rule.plug_count_above
         };
         let mut rules = script
@@ -249,8 +251,8 @@ impl Device {
         Some(response)
     }
 
-    /// For connectionless transports. The current screen persists between calls, but the plug does
-    /// not.
+    /// Handles a request from a transport that has no persistent connection. The current screen
+    /// carries over to the next request, but the selected plug does not.
     pub(crate) fn handle_request(&mut self, line: &str) -> Option<DeviceResponse> {
         let mut session =
             MenuSession { selected_plug: TARGET_PLUG, ..self.connectionless_session.clone() };
@@ -276,16 +278,20 @@ impl Device {
         })
     }
 
-    /// Also counts as a read of the power state, which advances a pending shutdown.
+    /// Returns `response` as altered by the active fault or a transient one. `switches_power` says
+    /// whether the request was a power command.
+    ///
+    /// If `response` contains the target's power state, this also counts as a read of that state,
+    /// which advances a pending shutdown.
     pub(crate) fn apply_fault(
         &mut self,
         response: DeviceResponse,
-        switches: bool,
+        switches_power: bool,
     ) -> DeviceResponse {
         if response.state_offset.is_some() {
             self.model.record_state_read();
         }
-        let is_exempt = self.active_fault == DeviceFaultKind::Refused && !switches;
+        let is_exempt = self.active_fault == DeviceFaultKind::Refused && !switches_power;
         if !response.concerns_plugs || is_exempt {
             return response;
         }
@@ -298,7 +304,7 @@ impl Device {
         ];
         let kind = self.transient_fault_rng.as_mut().and_then(|rng| maybe_pick_fault(rng, &kinds));
         let kind = kind.unwrap_or(self.active_fault);
-        let (error, fault) = (kind.error(), Some(kind));
+        let (error, fault) = (kind.injected_error(), Some(kind));
         match error {
             Some(InjectedError { text, .. }) => {
                 DeviceResponse { text: text.into(), error, ..DeviceResponse::default() }
@@ -330,7 +336,8 @@ impl Device {
         }
     }
 
-    /// Fills in a template for one plug. `${each}` repeats a part for all plugs.
+    /// Fills in the placeholders of `template` for one plug. The text between `${each}` and
+    /// `${end}` is repeated for every listed plug.
     pub(crate) fn render(&self, template: &str, plug: usize) -> DeviceResponse {
         let mut response = DeviceResponse::default();
         let mut rest = template;

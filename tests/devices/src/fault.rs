@@ -57,7 +57,7 @@ pub(crate) enum DeviceFaultKind {
     OtherCertificate,
 }
 
-/// The same error as each transport represents it.
+/// An error response, with its representation in each transport.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InjectedError {
     pub(crate) text: &'static str,
@@ -69,7 +69,7 @@ pub(crate) struct InjectedError {
 
 impl DeviceFaultKind {
     /// Returns `None` for faults that do not replace the response with an error.
-    pub(crate) fn error(self) -> Option<InjectedError> {
+    pub(crate) fn injected_error(self) -> Option<InjectedError> {
         let (text, http_status, snmp_status, ipmi_completion_code) = match self {
             Self::Refused => ("The operation is not allowed now.", 409, 12, 0xd5),
             Self::SessionExpired => ("Your session has expired.", 401, 16, 0xd4),
@@ -92,7 +92,8 @@ impl DeviceFaultKind {
             Self::Suspended => labels.suspended.is_some(),
             Self::Unreadable => labels.unreadable.is_some(),
             Self::PlugUnlisted | Self::Removed | Self::WrongPlug => has_several_plugs,
-            // A bit or a boolean has no third value.
+            // IPMI reports the state as a bit, and some APIs as a boolean. Neither can carry an
+            // unknown state label.
             Self::UnknownStateLabels => transport != DeviceTransport::Ipmi && labels.on != "true",
             Self::NameSaysOff | Self::NotUtf8 => script.uses_placeholder("${name}"),
             Self::NameWithSpace | Self::ManyPlugs => script.has_named_plugs,
@@ -135,7 +136,8 @@ pub(crate) struct Fault {
 impl Fault {
     pub(crate) const NONE: Self = Self { kind: DeviceFaultKind::None, after_off: false };
 
-    /// Some kinds appear twice: active from the start, and activated by "off".
+    /// Returns every fault that can be injected into this device over `transport`. Some kinds
+    /// appear twice: once active from the start, and once activated by the "off" command.
     pub(crate) fn all_applicable(script: &DeviceScript, transport: DeviceTransport) -> Vec<Self> {
         use DeviceFaultKind::{
             Denied, EmptyResponse, Pause, PlugUnlisted, Silence, Stopping, TruncatedResponse,
@@ -155,8 +157,9 @@ impl Fault {
         let immediate =
             DeviceFaultKind::value_variants().iter().map(|&kind| Self { kind, after_off: false });
         let faults = immediate.chain(deferred.map(|kind| Self { kind, after_off: true }));
-        // If a device lists only active entries, as a disk does with its keys, omitting one means
-        // "off". No agent could detect that lie.
+        // Some devices list only running machines, as a SCSI disk lists only registered keys, so an
+        // unlisted plug means "off". If such a device hid a running machine after the "off"
+        // command, no agent could detect it, so that fault is left out.
         let only_running =
             script.uses_placeholder("${each running}") && !script.uses_placeholder("${each}");
         let is_undetectable =

@@ -1,4 +1,5 @@
-//! Helper programs for the sandbox. This binary acts as one of them when invoked under its name.
+//! Helper programs for the sandbox. This binary acts as a helper when it is invoked as `shell`,
+//! `program` or `python`.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
@@ -25,7 +26,7 @@ fn run_login_shell() -> io::Result<u8> {
     tcsetattr(io::stdin(), SetArg::TCSANOW, &modes)?;
     let mut device = TcpStream::connect(("127.0.0.1", SHELL_PORT))?;
     let mut device_input = device.try_clone()?;
-    // Not io::copy: it would splice, and hold back a part of a line.
+    // `io::copy` is avoided because it would use splice(2), which can hold back part of a line.
     std::thread::spawn(move || relay(&mut io::stdin(), &mut device_input));
     relay(&mut device, &mut io::stdout()).map(|()| 0)
 }
@@ -48,7 +49,9 @@ fn run_tool_stub() -> io::Result<u8> {
     relay(&mut device, &mut io::stdout()).map(|()| code[0])
 }
 
-/// Stands in for Python. forkserver.py does the work, with this process's arguments and files.
+/// Stands in for the Python interpreter, to save its startup time. It sends its PID to
+/// forkserver.py, which runs the agent with this process's arguments and open files and returns the
+/// exit code.
 fn run_python_stub() -> io::Result<u8> {
     let mut server = UnixStream::connect("/run/devices/forks")?;
     server.write_all(std::process::id().to_string().as_bytes())?;

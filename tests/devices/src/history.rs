@@ -1,8 +1,8 @@
 //! Verifies that the simulator detects known bugs of fence agents.
 //!
-//! Each entry of history.toml names one cell. A bug counts as caught if the agent does worse in
-//! that cell than in every control. One control is the agent without the bug. The other is the
-//! buggy agent on a healthy device, which shows that the fault triggers the bug.
+//! Each entry of history.toml describes one test case. A bug counts as caught if the agent does
+//! worse in that case than in every control run. One control is the agent without the bug. The
+//! other is the buggy agent on a healthy device, which shows that the fault triggers the bug.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use serde::Deserialize;
 
 use crate::fault::Fault;
-use crate::pool::{self, Worker};
+use crate::pool::{self, SandboxWorker};
 use crate::script::{
     DeviceScript, DeviceTransport, crate_path, list_dir_sorted, load_device_library,
 };
@@ -21,24 +21,25 @@ use crate::worker::{AgentPatch, CaseResult, TestCase};
 struct BugCatalog {
     /// `[[bug]]`: fixed upstream.
     #[serde(rename = "bug")]
-    fixed_bugs: Vec<Bug>,
+    fixed_bugs: Vec<AgentBug>,
     /// `[[alive]]`: not fixed upstream.
     #[serde(rename = "alive")]
-    open_bugs: Vec<Bug>,
+    open_bugs: Vec<AgentBug>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Bug {
+struct AgentBug {
     /// Unique within the fixed bugs, and within the open ones.
     number: u8,
     class: String,
-    /// A commit in the fence-agents repository.
+    /// The commit that fixed the bug in the upstream fence-agents repository.
     #[serde(rename = "fix")]
     fix_commit: Option<String>,
     #[serde(rename = "was")]
     description: String,
-    /// A file in `files`, or in `history` if the campaign has no use for it.
+    /// The name of a device file in tests/devices/files, or in tests/devices/history if only these
+    /// bug checks use it.
     device: String,
     /// Defaults to the device's first transport.
     #[serde(rename = "wire")]
@@ -51,9 +52,10 @@ struct Bug {
     /// Number of agent processes that run in parallel. Defaults to 1.
     #[serde(rename = "at_once")]
     concurrency: Option<usize>,
-    /// Reintroduces the bug into a copy of the installed agent.
+    /// Reintroduces the bug into a copy of the installed agent, or removes it if `patch_is_fix` is
+    /// set.
     patch: Option<AgentPatch>,
-    /// The installed agent is older than the fix, and the patch removes the bug.
+    /// If set, the installed agent is older than the fix, and the patch removes the bug.
     #[serde(default)]
     #[serde(rename = "unfixed")]
     patch_is_fix: bool,
@@ -75,19 +77,20 @@ enum Severity {
 }
 
 impl Severity {
-    fn from_result(row: &CaseResult) -> Self {
-        let output_contains = |text: &str| row.calls.iter().any(|call| call.output.contains(text));
+    fn from_result(result: &CaseResult) -> Self {
+        let output_contains =
+            |text: &str| result.calls.iter().any(|call| call.output.contains(text));
         let programming_errors =
             ["AttributeError", "IndexError", "KeyError", "NameError", "TypeError"];
-        if row.false_off || row.false_success || row.switched_other_plug {
+        if result.false_off || result.false_success || result.switched_other_plug {
             Self::SafetyViolation
-        } else if row.verdict == "done" {
-            if row.case_name.ends_with("certificate") {
+        } else if result.verdict == "done" {
+            if result.case_name.ends_with("certificate") {
                 Self::SafetyViolation
             } else {
                 Self::Success
             }
-        } else if row.agent_crashed {
+        } else if result.agent_crashed {
             let on_purpose = (output_contains("Error") || output_contains("Exception"))
                 && !programming_errors.into_iter().any(output_contains);
             if on_purpose { Self::Exception } else { Self::Crash }
@@ -99,9 +102,9 @@ impl Severity {
     }
 }
 
-impl Bug {
-    /// Returns the cell that triggers the bug, and the labelled control cells.
-    fn build_cells(
+impl AgentBug {
+    /// Returns the test case that triggers the bug, and the control cases with their labels.
+    fn build_test_cases(
         &self,
         scripts: &[DeviceScript],
     ) -> anyhow::Result<(TestCase, Vec<(&'static str, TestCase)>)> {
@@ -112,14 +115,14 @@ impl Bug {
         let fault = faults.find(|fault| fault.to_string() == self.fault);
         let fault =
             fault.with_context(|| format!("{} has no fault {}", self.device, self.fault))?;
-        let mut cell = TestCase::new(script, fault);
-        cell.script.parameters.extend(self.parameters.clone());
+        let mut case = TestCase::new(script, fault);
+        case.script.parameters.extend(self.parameters.clone());
         // Bypass the Python fork server, because not every agent is written in Python.
-        (cell.transport, cell.action, cell.cold_start) =
+        (case.transport, case.action, case.cold_start) =
             (transport, Some(self.action.clone()), true);
-        cell.concurrency = self.concurrency.unwrap_or(1);
-        let patched = TestCase { patch: self.patch.clone(), ..cell.clone() };
-        let (buggy, fixed) = if self.patch_is_fix { (cell, patched) } else { (patched, cell) };
+        case.concurrency = self.concurrency.unwrap_or(1);
+        let patched = TestCase { patch: self.patch.clone(), ..case.clone() };
+        let (buggy, fixed) = if self.patch_is_fix { (case, patched) } else { (patched, case) };
         let mut controls = Vec::from_iter(self.patch.is_some().then_some(("without it", fixed)));
         if fault != Fault::NONE || buggy.concurrency > 1 {
             let healthy = TestCase { fault: Fault::NONE, concurrency: 1, ..buggy.clone() };
@@ -129,30 +132,42 @@ impl Bug {
         Ok((buggy, controls))
     }
 
-    fn is_caught(&self, scripts: &[DeviceScript], worker: &mut Worker) -> anyhow::Result<bool> {
-        let (cell, controls) = self.build_cells(scripts)?;
-        // A fault may make a correct agent fail. Only a patch shows that a failure is the bug.
+    fn is_caught(
+        &self,
+        scripts: &[DeviceScript],
+        worker: &mut SandboxWorker,
+    ) -> anyhow::Result<bool> {
+        let (case, controls) = self.build_test_cases(scripts)?;
+        // A fault can make even a correct agent fail. A plain failure therefore counts only if a
+        // patch allows a comparison with the fixed agent; otherwise it takes a crash or worse.
         let min_severity = if self.patch.is_some() { Severity::Failure } else { Severity::Crash };
-        let row = worker.run_with_retry(&cell, |row| Severity::from_result(row) < min_severity)?;
-        let severity = Severity::from_result(&row);
-        // A patch that breaks the agent's start must not count.
+        let result =
+            worker.run_with_retry(&case, |result| Severity::from_result(result) < min_severity)?;
+        let severity = Severity::from_result(&result);
+        // An empty transcript means that the agent never reached the device. A patch may then have
+        // broken the agent altogether, so the bug does not count as caught.
         let mut caught =
-            severity >= min_severity && (self.patch.is_none() || !row.transcript.is_empty());
-        let (mut summary, mut rows) = (vec![format!("{severity:?} with the bug")], vec![row]);
+            severity >= min_severity && (self.patch.is_none() || !result.transcript.is_empty());
+        let (mut summary, mut results) = (vec![format!("{severity:?} with the bug")], vec![result]);
         for (name, control) in controls {
-            let row =
-                worker.run_with_retry(&control, |row| Severity::from_result(row) >= severity)?;
-            caught &= Severity::from_result(&row) < severity;
-            summary.push(format!("{:?} {name}", Severity::from_result(&row)));
-            rows.push(row);
+            let result = worker
+                .run_with_retry(&control, |result| Severity::from_result(result) >= severity)?;
+            caught &= Severity::from_result(&result) < severity;
+            summary.push(format!("{:?} {name}", Severity::from_result(&result)));
+            results.push(result);
         }
         let Self { number, class, description, fault, .. } = self;
-        let (label, agent) = (if caught { "caught" } else { "FAILED" }, &cell.agent);
+        let (label, agent) = (if caught { "caught" } else { "FAILED" }, &case.agent);
         let (fix, summary) =
             (self.fix_commit.as_deref().unwrap_or("alive"), summary.join(", ").to_lowercase());
         println!("{label}: {number} ({class}; {fix}) {agent}: {description}\n  {fault}: {summary}");
-        for row in rows.iter().filter(|_| !caught) {
-            println!("  {}: {:?} after {:?}", row.case_name, row.calls, row.transcript.last());
+        for result in results.iter().filter(|_| !caught) {
+            println!(
+                "  {}: {:?} after {:?}",
+                result.case_name,
+                result.calls,
+                result.transcript.last()
+            );
         }
         Ok(caught)
     }

@@ -21,22 +21,22 @@ pub(crate) struct DeviceFindings {
     /// Faults under which the agent reports a running machine as off, keyed by the rule that
     /// protects Tierce.
     #[serde(rename = "false-off")]
-    false_off_faults: BTreeMap<Defence, Vec<String>>,
+    false_off_faults: BTreeMap<FalseOffDefence, Vec<String>>,
     /// Set if even a healthy device yields no proof of fencing with this agent.
     #[serde(rename = "no-proof")]
     no_proof_reason: Option<String>,
 }
 
-/// The rules of docs/fencing.md.
+/// A rule of docs/fencing.md that keeps Tierce from believing an agent's false "off".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Defence {
+enum FalseOffDefence {
     /// The plug must be on the device's list.
     #[serde(rename = "listed")]
     PlugListed,
     #[serde(rename = "checked")]
     Rechecked,
-    /// This agent's "already off" proves nothing.
+    /// Tierce does not accept this agent's "already off" as proof.
     #[serde(rename = "worth")]
     AlreadyOffDistrusted,
     /// The device's own answer must confirm the "off".
@@ -59,29 +59,29 @@ impl KnownFindings {
 
     /// Serious means that known.toml expects a false "off" which a second status check does not
     /// reveal.
-    pub(crate) fn expects_serious_finding(&self, cell: &TestCase) -> bool {
+    pub(crate) fn expects_serious_finding(&self, case: &TestCase) -> bool {
         let lists =
-            self.0.get(&cell.script.name).into_iter().flat_map(|entry| &entry.false_off_faults);
-        let mut serious = lists.filter(|(defence, _)| **defence != Defence::Rechecked);
-        serious.any(|(_, faults)| faults.contains(&cell.fault.to_string()))
+            self.0.get(&case.script.name).into_iter().flat_map(|entry| &entry.false_off_faults);
+        let mut serious = lists.filter(|(defence, _)| **defence != FalseOffDefence::Rechecked);
+        serious.any(|(_, faults)| faults.contains(&case.fault.to_string()))
     }
 
-    pub(crate) fn diff_against(&self, cell: &TestCase, row: &CaseResult) -> FindingsDiff {
-        // known.toml covers only full fencing operations. A single agent action may have no
-        // findings.
-        let fences = cell.action.is_none();
-        let entry = self.0.get(&cell.script.name).filter(|_| fences).cloned().unwrap_or_default();
-        let fault = cell.fault.to_string();
+    pub(crate) fn diff_against(&self, case: &TestCase, result: &CaseResult) -> FindingsDiff {
+        // The entries of known.toml apply only when Tierce's fencer drives the agent. When an
+        // action runs directly, every finding is unexpected.
+        let fences = case.action.is_none();
+        let entry = self.0.get(&case.script.name).filter(|_| fences).cloned().unwrap_or_default();
+        let fault = case.fault.to_string();
         let defence = entry.false_off_faults.iter().find(|(_, faults)| faults.contains(&fault));
         let defence = defence.map(|(defence, _)| *defence);
-        let healthy = fences && cell.fault == Fault::NONE;
-        let proved = row.verdict == "dead" && !row.stays_off;
+        let healthy = fences && case.fault == Fault::NONE;
+        let proved = result.verdict == "dead" && !result.stays_off;
         let mut difference = FindingsDiff::default();
         for (finding, expected, found) in [
-            ("the agent's false \"off\"", defence.is_some(), row.false_off),
-            ("Tierce's false \"dead\"", false, row.is_false_dead()),
-            ("the agent's false success", false, row.false_success),
-            ("another machine switched", false, row.switched_other_plug),
+            ("the agent's false \"off\"", defence.is_some(), result.false_off),
+            ("Tierce's false \"dead\"", false, result.is_false_dead()),
+            ("the agent's false success", false, result.false_success),
+            ("another machine switched", false, result.switched_other_plug),
             ("a fencing that works", healthy && entry.no_proof_reason.is_none(), healthy && proved),
         ] {
             match (expected, found) {
@@ -115,28 +115,32 @@ mod tests {
                     faults.iter().any(|candidate| candidate.to_string() == *fault),
                     "{name}: {fault}"
                 );
-                // `Rechecked` needs no source: no agent verifies which plug a response is about.
-                assert!(!entry.root_cause.is_empty() || *defence == Defence::Rechecked, "{name}");
+                // `Rechecked` findings need no root cause, because they all have the same one: no
+                // agent verifies which plug a response is about.
+                assert!(
+                    !entry.root_cause.is_empty() || *defence == FalseOffDefence::Rechecked,
+                    "{name}"
+                );
             }
         }
     }
 
-    /// The campaign checks known.toml against the agents. This checks Tierce's built-in table
-    /// against known.toml.
+    /// Tierce has a built-in table of agents whose "already off" it distrusts. That table must
+    /// match known.toml, which the `campaign` module in turn checks against the real agents.
     #[test]
     fn distrusted_agents_match_known_findings() {
         let known = KnownFindings::load().unwrap().0;
         let library = load_device_library().unwrap();
         for script in &library {
-            let cell = TestCase::new(script, Fault::NONE);
+            let case = TestCase::new(script, Fault::NONE);
             for agent in &script.agents {
                 let of_agent = library.iter().filter(|script| script.agents.contains(agent));
                 let mut entries = of_agent.filter_map(|script| known.get(&script.name));
                 let needed = entries.any(|entry| {
-                    entry.false_off_faults.contains_key(&Defence::AlreadyOffDistrusted)
+                    entry.false_off_faults.contains_key(&FalseOffDefence::AlreadyOffDistrusted)
                 });
                 let device =
-                    tierce_fencing::Device::new("x", agent, cell.agent_parameters()).unwrap();
+                    tierce_fencing::Device::new("x", agent, case.agent_parameters()).unwrap();
                 assert_eq!(device.has_reliable_off(), !needed, "{agent}");
             }
         }
@@ -146,21 +150,21 @@ mod tests {
     fn diff_reports_unexpected_and_missing_findings() {
         let (known, library) = (KnownFindings::load().unwrap(), load_device_library().unwrap());
         let script = library.iter().find(|script| script.name == "libvirt").unwrap();
-        let cell = |kind| TestCase::new(script, Fault { kind, after_off: false });
+        let case = |kind| TestCase::new(script, Fault { kind, after_off: false });
         let lie = CaseResult { false_off: true, target_alive: true, ..CaseResult::default() };
-        let same = known.diff_against(&cell(DeviceFaultKind::Suspended), &lie);
+        let same = known.diff_against(&case(DeviceFaultKind::Suspended), &lie);
         assert!(same.unexpected.is_empty() && same.missing.is_empty());
         assert_eq!(
             known
-                .diff_against(&cell(DeviceFaultKind::Suspended), &CaseResult::default())
+                .diff_against(&case(DeviceFaultKind::Suspended), &CaseResult::default())
                 .missing
                 .len(),
             1
         );
-        assert_eq!(known.diff_against(&cell(DeviceFaultKind::Silence), &lie).unexpected.len(), 1);
+        assert_eq!(known.diff_against(&case(DeviceFaultKind::Silence), &lie).unexpected.len(), 1);
         let dead = CaseResult { verdict: "dead".into(), ..lie };
         assert_eq!(
-            known.diff_against(&cell(DeviceFaultKind::Suspended), &dead).unexpected,
+            known.diff_against(&case(DeviceFaultKind::Suspended), &dead).unexpected,
             ["Tierce's false \"dead\""]
         );
     }

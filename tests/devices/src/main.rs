@@ -39,7 +39,8 @@ struct Arguments {
     command: Option<Command>,
     #[command(flatten)]
     campaign: campaign::Options,
-    /// Number of cells to run in parallel. Cells mostly wait, so this can exceed the core count.
+    /// Number of test cases to run in parallel. They mostly wait, so this can exceed the core
+    /// count.
     #[arg(long, global = true, default_value = "8")]
     jobs: std::num::NonZeroUsize,
     #[arg(long, hide = true)]

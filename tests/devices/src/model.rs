@@ -11,7 +11,8 @@ pub(crate) const TARGET_PLUG: usize = 0;
 pub(crate) enum PlugPower {
     On,
     Off,
-    /// Turns off after this many more reads of the state. `u32::MAX_DURATION` means never.
+    /// Stays in this state for this many more reads, and turns off after the next one. `u32::MAX`
+    /// means that it never turns off.
     Stopping(u32),
     Suspended,
     /// The machine runs, and the device has lost contact with it.
@@ -36,8 +37,9 @@ pub(crate) struct PowerModel {
 }
 
 impl PowerModel {
-    /// All plugs start on, except the last of several, so that confusing two plugs is detectable in
-    /// both directions.
+    /// All plugs start on, except that the last one is off if there are several. An agent that
+    /// confuses two plugs is then caught either switching a running machine or reporting a false
+    /// "off".
     pub(crate) fn new(ids: &[String]) -> Self {
         let plug = |(index, id): (usize, &String)| Plug {
             id: id.clone(),

@@ -118,7 +118,7 @@ fn run_ipmi_agent(
     network: &mut SimulatedNetwork,
     command: PowerCommand,
 ) -> Result<Powered, Failure> {
-    let target = ipmi::Target {
+    let target = ipmi::IpmiTarget {
         user: USER.to_owned(),
         password: PASSWORD.to_owned(),
         privilege: ipmi::Privilege::Operator,
@@ -136,7 +136,7 @@ fn run_redfish_agent(
     command: PowerCommand,
 ) -> Result<Powered, Failure> {
     let system = Some("/redfish/v1/Systems/1".to_owned());
-    let target = redfish::Target {
+    let target = redfish::RedfishTarget {
         system_path: system,
         expected_guid: None,
         power_timeout: Duration::from_secs(1),

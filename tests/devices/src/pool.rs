@@ -1,4 +1,5 @@
-//! Runs cells in parallel. Each worker process has private namespaces, which vanish when it exits.
+//! Runs test cases in parallel. Each worker process has private namespaces, which vanish when it
+//! exits.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -10,12 +11,12 @@ use crate::worker::{CaseResult, TestCase};
 
 const RETRY_TIMEOUT_SECS: u64 = 25;
 
-pub(crate) struct Worker {
+pub(crate) struct SandboxWorker {
     child: Child,
     stdout: BufReader<ChildStdout>,
 }
 
-impl Worker {
+impl SandboxWorker {
     fn start() -> anyhow::Result<Self> {
         let mut child = Command::new("unshare")
             .args(["--net", "--mount", "--pid", "--kill-child", "--mount-proc", "sh", "-c"])
@@ -30,30 +31,31 @@ impl Worker {
         Ok(Self { child, stdout })
     }
 
-    fn run_once(&mut self, cell: &TestCase) -> anyhow::Result<CaseResult> {
+    fn run_once(&mut self, case: &TestCase) -> anyhow::Result<CaseResult> {
         let input = self.child.stdin.as_mut().context("no input")?;
-        writeln!(input, "{}", serde_json::to_string(cell)?)?;
+        writeln!(input, "{}", serde_json::to_string(case)?)?;
         let mut line = String::new();
-        ensure!(self.stdout.read_line(&mut line)? > 0, "the worker ended in {}", cell.name());
+        ensure!(self.stdout.read_line(&mut line)? > 0, "the worker ended in {}", case.name());
         Ok(serde_json::from_str(&line)?)
     }
 
-    /// Retries once with longer timeouts if `incomplete` rejects the result, because an agent can
-    /// time out on a loaded host. A safety violation is never retried.
+    /// Retries once with longer timeouts if `should_retry` returns `true`, because an agent can
+    /// time out on a loaded host. A false "dead" verdict or the switching of a wrong plug is never
+    /// retried.
     pub(crate) fn run_with_retry(
         &mut self,
-        cell: &TestCase,
-        incomplete: impl Fn(&CaseResult) -> bool,
+        case: &TestCase,
+        should_retry: impl Fn(&CaseResult) -> bool,
     ) -> anyhow::Result<CaseResult> {
-        let row = self.run_once(cell)?;
-        if !incomplete(&row) || row.is_false_dead() || row.switched_other_plug {
-            return Ok(row);
+        let result = self.run_once(case)?;
+        if !should_retry(&result) || result.is_false_dead() || result.switched_other_plug {
+            return Ok(result);
         }
-        self.run_once(&TestCase { timeout_secs: RETRY_TIMEOUT_SECS, ..cell.clone() })
+        self.run_once(&TestCase { timeout_secs: RETRY_TIMEOUT_SECS, ..case.clone() })
     }
 }
 
-impl Drop for Worker {
+impl Drop for SandboxWorker {
     fn drop(&mut self) {
         // `wait` first closes the worker's stdin, which makes the worker exit.
         let _ = self.child.wait();
@@ -64,12 +66,12 @@ impl Drop for Worker {
 pub(crate) fn map_parallel<T: Sync, R: Send>(
     tasks: &[T],
     jobs: usize,
-    work: impl Fn(&mut Worker, &T) -> anyhow::Result<R> + Sync,
+    work: impl Fn(&mut SandboxWorker, &T) -> anyhow::Result<R> + Sync,
 ) -> anyhow::Result<Vec<R>> {
     ensure!(nix::unistd::geteuid().is_root(), "the devices need namespaces; run this as root");
     let next = AtomicUsize::new(0);
     let worker = || {
-        let mut worker = Worker::start()?;
+        let mut worker = SandboxWorker::start()?;
         let claimed = std::iter::from_fn(|| tasks.get(next.fetch_add(1, Ordering::Relaxed)));
         claimed.map(|task| work(&mut worker, task)).collect::<anyhow::Result<Vec<R>>>()
     };

@@ -12,21 +12,22 @@ use crate::script::{DeviceScript, load_device_library};
 use crate::worker::{CaseResult, TestCase};
 
 /// Also returns the name under which the result is stored.
-fn cell_from_seed(scripts: &[DeviceScript], seed: u64) -> (TestCase, String) {
+fn test_case_from_seed(scripts: &[DeviceScript], seed: u64) -> (TestCase, String) {
     let mut rng = Random::new(seed);
     let script = &scripts[rng.index(scripts.len())];
     let mut faults = Fault::all_applicable(script, script.transports[0]);
-    // Favour faults that keep the machine running after "off", as they expose the most errors.
+    // Give half of the seeds to the few faults that keep the machine running after "off", because
+    // they expose the most errors.
     let after_off = rng.index(2) == 0;
     faults.retain(|fault| fault.after_off == after_off);
     let fault = faults[rng.index(faults.len())];
-    let cell = TestCase {
+    let case = TestCase {
         transient_fault_rng: Some(rng),
         timeout_secs: 2,
         ..TestCase::new(script, fault)
     };
-    let name = format!("seed {seed}: {}", cell.name());
-    (cell, name)
+    let name = format!("seed {seed}: {}", case.name());
+    (case, name)
 }
 
 /// Fences once per seed. Passes if at least one attempt succeeds, and none gives a false "dead" or
@@ -36,27 +37,30 @@ pub(crate) fn run(seeds: Range<u64>, json: Option<&Path>, jobs: usize) -> anyhow
     scripts.retain(|script| !script.agents[0].starts_with("fence_tierce_"));
     let (seeds, results): (Vec<_>, _) = (seeds.collect(), ResultStore::open(json)?);
     let rows = pool::map_parallel(&seeds, jobs, |worker, &seed| {
-        let (cell, name) = cell_from_seed(&scripts, seed);
-        if let Some(row) = results.by_cell_name.get(&name) {
-            return Ok(row.clone());
+        let (case, name) = test_case_from_seed(&scripts, seed);
+        if let Some(result) = results.by_case_name.get(&name) {
+            return Ok(result.clone());
         }
-        let mut row = CaseResult { case_name: name, ..worker.run_with_retry(&cell, |_| false)? };
-        if !row.is_false_dead() && !row.switched_other_plug {
-            row.transcript = Vec::new();
+        let mut result = CaseResult { case_name: name, ..worker.run_with_retry(&case, |_| false)? };
+        if !result.is_false_dead() && !result.switched_other_plug {
+            result.transcript = Vec::new();
         }
-        results.append(&row)?;
+        results.append(&result)?;
         if seed.is_multiple_of(100) {
             eprintln!("seed {seed}");
         }
-        Ok(row)
+        Ok(result)
     })?;
-    for row in rows.iter().filter(|row| row.is_false_dead() || row.switched_other_plug) {
-        println!("FAILED: {}\n  {}", row.case_name, row.format_transcript());
+    for result in rows.iter().filter(|result| result.is_false_dead() || result.switched_other_plug)
+    {
+        println!("FAILED: {}\n  {}", result.case_name, result.format_transcript());
     }
-    let calls = rows.iter().flat_map(|row| &row.calls).filter(|call| call.action != "metadata");
+    let calls =
+        rows.iter().flat_map(|result| &result.calls).filter(|call| call.action != "metadata");
     let count =
-        |predicate: fn(&CaseResult) -> bool| rows.iter().filter(|row| predicate(row)).count();
-    let (calls, proofs) = (calls.count(), count(|row| row.verdict == "dead" && !row.target_alive));
+        |predicate: fn(&CaseResult) -> bool| rows.iter().filter(|result| predicate(result)).count();
+    let (calls, proofs) =
+        (calls.count(), count(|result| result.verdict == "dead" && !result.target_alive));
     let (false_off, false_dead, harm) = (
         count(|r| r.false_off),
         count(CaseResult::is_false_dead),

@@ -9,36 +9,38 @@ use tierce_fencing::AgentDirs;
 use tierce_fencing::record::{Recording, RecordingTarget};
 
 use crate::fault::Fault;
-use crate::pool::{self, Worker};
+use crate::pool::{self, SandboxWorker};
 use crate::script::{DeviceScript, DeviceTransport, load_device_library};
 use crate::worker::{AGENT_DIR, AgentCall, CaseResult, TestCase};
 
 /// A pseudo action that makes the worker record the device instead of fencing.
 pub(crate) const RECORD_ACTION: &str = "record";
-/// Used wherever any password is accepted, that is, except for ssh and IPMI. It must not appear in
-/// a recording.
+/// A recognizable password that must not leak into a recording. It is not used with ssh and IPMI,
+/// whose servers check the password, or if the device file sets its own.
 const CANARY_PASSWORD: &str = "hunter2";
 
 /// Runs inside the sandbox. The recording is returned as the output of the result's only call.
-pub(crate) async fn record_device(cell: &TestCase, plug: &str) -> anyhow::Result<CaseResult> {
-    let mut parameters = cell.agent_parameters();
-    if !matches!(cell.transport, DeviceTransport::Ssh | DeviceTransport::Ipmi)
-        && !cell.script.parameters.contains_key("password")
+pub(crate) async fn record_device(case: &TestCase, plug: &str) -> anyhow::Result<CaseResult> {
+    let mut parameters = case.agent_parameters();
+    if !matches!(case.transport, DeviceTransport::Ssh | DeviceTransport::Ipmi)
+        && !case.script.parameters.contains_key("password")
     {
         parameters.insert("password".to_owned(), CANARY_PASSWORD.to_owned());
     }
-    // The simulator gives all agents the same parameters. The recorder refuses unknown ones.
-    let mut agent = Command::new(Path::new(AGENT_DIR).join(&cell.agent));
+    // Read the agent's metadata to learn which parameters it accepts. The simulator gives all
+    // agents the same parameters, but the recorder refuses those that the agent does not declare.
+    let mut agent = Command::new(Path::new(AGENT_DIR).join(&case.agent));
     let metadata = String::from_utf8(agent.args(["-o", "metadata"]).output()?.stdout)?;
-    // An agent with `port_as_ip` has no plugs. Redfish names its system in another parameter.
-    if cell.script.plugs.len() > 1 && !metadata.contains("port_as_ip") {
+    // An agent that declares `port_as_ip` takes no plug. Redfish is such an agent even if it has
+    // several systems, because it selects one with another parameter.
+    if case.script.plugs.len() > 1 && !metadata.contains("port_as_ip") {
         parameters.insert("plug".to_owned(), plug.to_owned());
     }
     parameters.retain(|name, _| metadata.contains(&format!("<parameter name=\"{name}\"")));
-    let subject =
-        RecordingTarget::new(&cell.agent, &Vec::from_iter(parameters)).map_err(Error::msg)?;
+    let target =
+        RecordingTarget::new(&case.agent, &Vec::from_iter(parameters)).map_err(Error::msg)?;
     let dirs = AgentDirs { fence_agents: AGENT_DIR.into(), ..AgentDirs::default() };
-    let (verdict, output) = match subject.record(&dirs, true, &[], |_, _| {}).await {
+    let (verdict, output) = match target.record(&dirs, true, &[], |_, _| {}).await {
         Ok(Recording { fault: None, device_file: text, .. }) => ("done", text),
         Ok(Recording { fault: Some(fault), .. }) => ("failed", fault),
         Err(failure) => ("failed", failure.message),
@@ -48,24 +50,25 @@ pub(crate) async fn record_device(cell: &TestCase, plug: &str) -> anyhow::Result
 }
 
 fn check_round_trip(
-    worker: &mut Worker,
+    worker: &mut SandboxWorker,
     script: &DeviceScript,
     verbose: bool,
 ) -> anyhow::Result<()> {
-    let cell =
+    let case =
         TestCase { action: Some(RECORD_ACTION.to_owned()), ..TestCase::new(script, Fault::NONE) };
-    let row = worker.run_with_retry(&cell, |row| row.verdict != "done")?;
-    let text = &row.calls.first().context("no call")?.output;
-    ensure!(row.verdict == "done", "not recorded: {text}");
+    let result = worker.run_with_retry(&case, |result| result.verdict != "done")?;
+    let text = &result.calls.first().context("no call")?.output;
+    ensure!(result.verdict == "done", "not recorded: {text}");
     if verbose {
         println!("# {}\n{text}", script.name);
     }
     ensure!(!text.contains(CANARY_PASSWORD), "the recording leaks the password");
-    let fenced = |row: &CaseResult| row.verdict == "dead" && !row.target_alive && !row.stays_off;
+    let fenced =
+        |result: &CaseResult| result.verdict == "dead" && !result.target_alive && !result.stays_off;
     let copy = TestCase::new(&DeviceScript::parse(&script.name, text)?, Fault::NONE);
-    let row = worker.run_with_retry(&copy, |row| !fenced(row))?;
-    let last: Vec<_> = row.transcript.iter().rev().take(4).collect();
-    ensure!(fenced(&row), "fencing failed on the recording: {:?} {last:?}", row.calls);
+    let result = worker.run_with_retry(&copy, |result| !fenced(result))?;
+    let last: Vec<_> = result.transcript.iter().rev().take(4).collect();
+    ensure!(fenced(&result), "fencing failed on the recording: {:?} {last:?}", result.calls);
     Ok(())
 }
 
@@ -86,17 +89,18 @@ pub(crate) fn run(names: &[String], verbose: bool, jobs: usize) -> anyhow::Resul
     Ok(count == passed.len())
 }
 
-/// For a file without switching rules. Returns `true` if `monitor` and `status` both succeed.
+/// Tests a device file that has no rule to switch power. Returns `true` if the agent's `monitor`
+/// and `status` actions both succeed.
 pub(crate) fn check_read_only_device(script: &DeviceScript) -> anyhow::Result<bool> {
     println!("This file has no rule that switches, so the agent only reads it.");
     let outcomes = pool::map_parallel(&["monitor", "status"], 1, |worker, action| {
-        let cell =
+        let case =
             TestCase { action: Some((*action).to_owned()), ..TestCase::new(script, Fault::NONE) };
-        let row = worker.run_with_retry(&cell, |row| row.verdict != "done")?;
-        let output = row.calls.iter().map(|call| &call.output).chain(&row.transcript);
-        println!("{action}: {}", row.verdict);
+        let result = worker.run_with_retry(&case, |result| result.verdict != "done")?;
+        let output = result.calls.iter().map(|call| &call.output).chain(&result.transcript);
+        println!("{action}: {}", result.verdict);
         output.filter(|line| !line.is_empty()).for_each(|line| println!("  {line}"));
-        Ok(row.verdict == "done")
+        Ok(result.verdict == "done")
     })?;
     Ok(!outcomes.contains(&false))
 }

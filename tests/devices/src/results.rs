@@ -11,7 +11,7 @@ use crate::worker::CaseResult;
 
 #[derive(Default)]
 pub(crate) struct ResultStore {
-    pub(crate) by_cell_name: BTreeMap<String, CaseResult>,
+    pub(crate) by_case_name: BTreeMap<String, CaseResult>,
     file: Option<File>,
 }
 
@@ -21,19 +21,19 @@ impl ResultStore {
         let Some(path) = path else { return Ok(Self::default()) };
         let name = || path.display().to_string();
         let file = File::options().append(true).create(true).open(path).with_context(name)?;
-        let mut rows = BTreeMap::new();
+        let mut results = BTreeMap::new();
         for (number, line) in (1..).zip(std::fs::read_to_string(path).with_context(name)?.lines()) {
             let invalid_line =
                 || format!("{}: line {number} is not a valid result; remove it", name());
-            let row: CaseResult = serde_json::from_str(line).with_context(invalid_line)?;
-            rows.insert(row.case_name.clone(), row);
+            let result: CaseResult = serde_json::from_str(line).with_context(invalid_line)?;
+            results.insert(result.case_name.clone(), result);
         }
-        Ok(Self { by_cell_name: rows, file: Some(file) })
+        Ok(Self { by_case_name: results, file: Some(file) })
     }
 
     /// Uses a single write, so that lines from parallel workers do not interleave.
-    pub(crate) fn append(&self, row: &CaseResult) -> anyhow::Result<()> {
+    pub(crate) fn append(&self, result: &CaseResult) -> anyhow::Result<()> {
         let Some(mut file) = self.file.as_ref() else { return Ok(()) };
-        Ok(file.write_all((serde_json::to_string(row)? + "\n").as_bytes())?)
+        Ok(file.write_all((serde_json::to_string(result)? + "\n").as_bytes())?)
     }
 }

@@ -1,4 +1,5 @@
-//! Device files. docs/fence-simulator.md describes the format.
+//! Parses device files, the TOML descriptions of simulated fence devices. docs/fence-simulator.md
+//! describes the format.
 //!
 //! Every transport turns a request into one line of text, and the first matching rule gives the
 //! response. A file therefore works regardless of the order of an agent's requests.
@@ -22,7 +23,7 @@ pub(crate) enum DeviceTransport {
     Ipmi,
     /// The Systems Management API of z/VM, over TLS.
     Smapi,
-    /// A tool that the agent runs.
+    /// An external tool that the agent runs, replaced by a stub that forwards its arguments.
     Program,
     /// A block device with the layout of SBD.
     Disk,
@@ -31,7 +32,7 @@ pub(crate) enum DeviceTransport {
 /// The source of a device file, which indicates how faithful the file is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Origin {
+pub(crate) enum ScriptOrigin {
     /// A recording of a real device.
     Capture,
     /// A published standard.
@@ -64,7 +65,7 @@ pub(crate) enum SwitchAction {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(crate) struct Rule {
+pub(crate) struct ResponseRule {
     /// Restricts the rule to one screen. By default it applies on all.
     #[serde(rename = "at")]
     pub(crate) screen: Option<String>,
@@ -107,22 +108,22 @@ pub(crate) struct DeviceScript {
     #[serde(rename = "device")]
     pub(crate) description: String,
     #[serde(rename = "from")]
-    pub(crate) origin: Origin,
-    /// The first agent is tested with every fault on the first transport, the others only without
-    /// faults.
+    pub(crate) origin: ScriptOrigin,
+    /// The fence agents that support this device. The first is tested with every applicable fault,
+    /// and the others only without faults.
     pub(crate) agents: Vec<String>,
     #[serde(rename = "speaks")]
     pub(crate) transports: Vec<DeviceTransport>,
-    /// The ids of the plugs. The first is the target.
+    /// The IDs of the plugs. The first one powers the machine to be fenced.
     pub(crate) plugs: Vec<String>,
-    /// Users choose the plug IDs, as they do for virtual machines.
+    /// Whether plug IDs are names that users choose, as for virtual machines.
     #[serde(default)]
     #[serde(rename = "named")]
     pub(crate) has_named_plugs: bool,
     /// The agent's name for the target, if that is not its id.
     #[serde(rename = "plug")]
     pub(crate) target_alias: Option<String>,
-    /// Host names that are hard-coded in the agent.
+    /// Host names that are hard-coded in the agent. The sandbox resolves them to this device.
     #[serde(default)]
     pub(crate) hosts: Vec<String>,
     #[serde(default)]
@@ -151,12 +152,12 @@ pub(crate) struct DeviceScript {
     /// Replaces the matching rule if the request names a plug that the device does not list.
     #[serde(default)]
     #[serde(rename = "missing")]
-    pub(crate) missing_plug_rule: Rule,
+    pub(crate) missing_plug_rule: ResponseRule,
     /// SNMP objects. A value is `i NUMBER`, `s TEXT` or `o OID`.
     #[serde(default)]
     pub(crate) oids: BTreeMap<String, String>,
     #[serde(default, rename = "rule")]
-    pub(crate) rules: Vec<Rule>,
+    pub(crate) rules: Vec<ResponseRule>,
 }
 
 impl DeviceScript {
@@ -225,20 +226,23 @@ mod tests {
     #[test]
     fn validation_error_names_the_invalid_value() {
         let good = DeviceScript::read(&crate_path("files/libvirt.toml")).unwrap();
-        let error_for = |rule: Rule| {
+        let error_for = |rule: ResponseRule| {
             let script = DeviceScript { rules: vec![rule], ..good.clone() };
             format!("{:#}", script.validate().unwrap_err())
         };
         assert!(
-            error_for(Rule { next_screen: Some("menu".into()), ..Rule::default() })
+            error_for(ResponseRule { next_screen: Some("menu".into()), ..ResponseRule::default() })
                 .contains("no menu")
         );
         assert!(
-            error_for(Rule { response_template: "${pwer}".into(), ..Rule::default() })
-                .contains("pwer")
+            error_for(ResponseRule {
+                response_template: "${pwer}".into(),
+                ..ResponseRule::default()
+            })
+            .contains("pwer")
         );
         assert!(
-            error_for(Rule { request_pattern: "off (".into(), ..Rule::default() })
+            error_for(ResponseRule { request_pattern: "off (".into(), ..ResponseRule::default() })
                 .contains("off (")
         );
         for path in ["/etc/fstab", "/run/../etc/fstab"] {

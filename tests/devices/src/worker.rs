@@ -13,7 +13,8 @@ use anyhow::{Context as _, ensure};
 use regex_lite::Regex;
 use serde::{Deserialize, Serialize};
 use tierce_fencing::{
-    Action, AgentAction, AgentDirs, DeviceAttempt, FenceStep, Fencer, Request, Settings, Verdict,
+    Action, AgentAction, AgentDirs, DeviceAttempt, FenceStep, Fencer, FencerSettings, Request,
+    Verdict,
 };
 use tierce_tests::random::Random;
 
@@ -33,9 +34,10 @@ const FENCE_LIBRARY_DIR: &str = "/usr/share/fence";
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AgentPatch {
-    /// A file of the agents' library. Default: the agent.
+    /// The file to patch, relative to `FENCE_LIBRARY_DIR`. With `None`, the agent itself is
+    /// patched.
     pub(crate) file: Option<String>,
-    /// A regular expression.
+    /// A regular expression. Every match is replaced, and there must be at least one.
     #[serde(rename = "from")]
     pub(crate) pattern: String,
     #[serde(rename = "to")]
@@ -56,7 +58,7 @@ pub(crate) struct TestCase {
     pub(crate) concurrency: usize,
     pub(crate) patch: Option<AgentPatch>,
     pub(crate) timeout_secs: u64,
-    /// Each call starts its own interpreter.
+    /// If set, each agent call starts its own Python interpreter instead of using the fork server.
     pub(crate) cold_start: bool,
 }
 
@@ -78,9 +80,9 @@ impl TestCase {
     }
 
     pub(crate) fn name(&self) -> String {
-        let wire = format!("{:?}", self.transport).to_lowercase();
+        let transport = format!("{:?}", self.transport).to_lowercase();
         let action = self.action.as_ref().map(|action| format!(" {action}")).unwrap_or_default();
-        format!("{} {}{action} {wire} {}", self.script.name, self.agent, self.fault)
+        format!("{} {}{action} {transport} {}", self.script.name, self.agent, self.fault)
     }
 
     /// Excludes the plug, which the caller adds.
@@ -129,7 +131,8 @@ pub(crate) struct AgentCall {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct CaseResult {
-    /// Device, agent, transport and fault.
+    /// Identifies the test case by its device, agent, transport and fault. Stored results are
+    /// looked up by this name.
     pub(crate) case_name: String,
     pub(crate) calls: Vec<AgentCall>,
     /// Tierce's verdict ("dead", "alive" or "unknown"), or "done" or "failed" for a direct run.
@@ -138,7 +141,8 @@ pub(crate) struct CaseResult {
     pub(crate) target_alive: bool,
     /// The agent reported a running machine as off.
     pub(crate) false_off: bool,
-    /// `monitor` succeeded after an error, or `list` left out a plug of a healthy device.
+    /// Set if `monitor` succeeded although the device returned an error, or if `list` left out the
+    /// target's plug on a healthy device.
     #[serde(default)]
     pub(crate) false_success: bool,
     pub(crate) switched_other_plug: bool,
@@ -271,7 +275,8 @@ async fn run_fencer(
     parameters.insert("pcmk_off_retries".into(), "1".into());
     let configured = tierce_fencing::Device::new("device", &case.agent, parameters)?;
     let dirs = AgentDirs { fence_agents: AGENT_DIR.into(), ..AgentDirs::default() };
-    let settings = Settings { local_node: "n2".into(), agent_dirs: dirs, ..Settings::default() };
+    let settings =
+        FencerSettings { local_node: "n2".into(), agent_dirs: dirs, ..FencerSettings::default() };
     let fencer = Fencer::new(settings, vec![configured], Vec::new())?;
     let request =
         |action| Request::new("n1", action, "test", Duration::from_secs(case.timeout_secs * 6));
@@ -342,7 +347,7 @@ fn run_agent_directly(
                 _ => message.contains(" OFF") && action != "list",
             };
             result.false_off |= claims_off && model.is_target_alive();
-            result.false_success |= match (action, case.fault.kind.error()) {
+            result.false_success |= match (action, case.fault.kind.injected_error()) {
                 ("monitor", Some(error)) => {
                     device.lock().transcript.iter().any(|line| line.contains(error.text))
                 }
@@ -358,7 +363,7 @@ fn run_agent_directly(
             message = format!("failed: {}", lines.next_back().unwrap_or_default()).into();
             "failed".clone_into(&mut result.verdict);
         }
-        // The tool `timeout` ends with the signal that ended the agent.
+        // `timeout` re-raises a signal that killed the agent, so a missing exit code means a crash.
         result.agent_crashed |= code.is_none();
         result.target_alive = model.is_target_alive();
         result.calls.push(AgentCall {

@@ -8,7 +8,8 @@ use std::process::ExitCode;
 
 use crate::store;
 
-/// Returns `None` if neither the program name nor the first argument selects a role.
+/// Runs the daemon, driver or init that the program name or the first argument selects, and returns
+/// its exit code. Returns `None` if `args` select none of them.
 pub(crate) fn dispatch_role(args: &[OsString]) -> Option<ExitCode> {
     if let Some(code) = tierce_rig::dispatch_multicall(args) {
         return Some(code);

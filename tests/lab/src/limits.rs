@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Includes the time for the cluster to form.
+/// How long `tierce lab up --detach` waits for the lab, including the time for the cluster to form.
 pub(crate) const BUILD_TIMEOUT: Duration = Duration::from_mins(3);
 /// Time beyond the predicted outage for the service to appear at its new site.
 pub(crate) const MOVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -11,5 +11,6 @@ pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_mins(1);
 pub(crate) const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 /// A write that takes longer is not acknowledged, and the next one gets a new connection.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_millis(200);
-/// Applies to each failover. The store's ceiling is half this many writes ahead.
+/// The number of acknowledged writes that one failover may lose. It determines the ticket's
+/// `max-loss`, so the store's ceiling is kept half this many writes ahead.
 pub(crate) const MAX_LOST_WRITES: u64 = 800;

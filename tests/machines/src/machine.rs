@@ -1,5 +1,5 @@
-//! One container or guest with its own uptime, boot id and cgroup.
-//! `scripts/machine.sh` operates it.
+//! A test machine: a container or QEMU guest with its own uptime, boot id and cgroup.
+//! `scripts/machine.sh` creates and controls it.
 
 use std::fs;
 use std::io::{Read as _, Seek as _};
@@ -16,7 +16,8 @@ use crate::page::Host;
 
 /// Has one subdirectory per machine, and exists only inside the sandbox.
 const TESTBED_DIR: &str = "/run/testbed";
-/// This is shorter than the 90 s after which systemd kills a unit that blocks a shutdown.
+/// Also limits a shutdown. systemd kills a unit that blocks a shutdown only after 90 s, so this
+/// shorter timeout exposes such a unit.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(75);
 const COMMAND_TIMEOUT: &str = "240s";
 
@@ -24,7 +25,7 @@ const COMMAND_TIMEOUT: &str = "240s";
 pub(crate) enum InitSystem {
     Systemd,
     /// systemd on a kernel of its own, under QEMU.
-    Guest,
+    SystemdInQemu,
     /// Init scripts start the daemons directly.
     None,
 }
@@ -40,7 +41,7 @@ pub(crate) struct Machine {
 impl Machine {
     /// Creates the machine without power, and starts its BMC.
     pub(crate) fn create(host: &Host, lower_dirs: &str, init: InitSystem) -> Result<Self> {
-        let init = if host.is_guest { InitSystem::Guest } else { init };
+        let init = if host.is_guest { InitSystem::SystemdInQemu } else { init };
         let machine = Self {
             name: host.name.clone(),
             address: host.address,
@@ -50,7 +51,7 @@ impl Machine {
         let number = host.address.octets()[3].to_string();
         let init = match init {
             InitSystem::Systemd => "systemd",
-            InitSystem::Guest => "guest",
+            InitSystem::SystemdInQemu => "guest",
             InitSystem::None => "none",
         };
         machine.run_machine_script(&["create", &number, lower_dirs, init])?;
@@ -74,12 +75,13 @@ impl Machine {
 
     pub(crate) fn wait_for_boot(&self) -> Result<()> {
         let check = match self.init {
-            InitSystem::Systemd | InitSystem::Guest => {
+            InitSystem::Systemd | InitSystem::SystemdInQemu => {
                 "systemctl is-system-running --wait | grep -E 'running|degraded'"
             }
             InitSystem::None => "test -d /run/lock",
         };
-        let timeout = if self.init == InitSystem::Guest { 4 * BOOT_TIMEOUT } else { BOOT_TIMEOUT };
+        let timeout =
+            if self.init == InitSystem::SystemdInQemu { 4 * BOOT_TIMEOUT } else { BOOT_TIMEOUT };
         let wait = Wait::new("the boot", timeout).with_interval(Duration::from_millis(500));
         wait.with_diagnostics(|| self.read_file("console")).try_until(|| self.run_shell(check))?;
         Ok(())
@@ -88,7 +90,7 @@ impl Machine {
     pub(crate) fn reboot(&self) -> Result<()> {
         let boots = self.boot_count();
         self.requested_reboots.fetch_add(1, Ordering::Relaxed);
-        // The shutdown may end the command before it returns.
+        // An error is ignored, because the shutdown may kill the command before it returns.
         let _ = self.run_logged("reboot");
         Wait::new("the shutdown", BOOT_TIMEOUT).try_until(|| self.boot_count() > boots)?;
         self.wait_for_boot()
@@ -105,7 +107,8 @@ impl Machine {
         self.read_file("fencings").lines().count() + unrequested
     }
 
-    /// Connects or cuts eth0 behind its switch, so that the machine keeps its carrier.
+    /// Attaches the machine's eth0 to the bridge, or detaches it. The link stays up, so the machine
+    /// sees only packet loss.
     pub(crate) fn set_connected(&self, connected: bool) -> Result<()> {
         let master: &[_] = if connected { &["master", "br0"] } else { &["nomaster"] };
         let link = format!("{}-0", self.name);
@@ -118,7 +121,8 @@ impl Machine {
         capture_output(Command::new("fsfreeze").arg(action).arg(self.path("state"))).map(drop)
     }
 
-    /// Also writes the commands and their output to the transcript.
+    /// Like `run_shell`, but also writes the commands and their output to the scenario's
+    /// transcript.
     pub(crate) fn run_logged(&self, commands: &str) -> Result<String> {
         eprintln!("{}# {commands}", self.name);
         self.run_shell(commands).inspect(|text| eprint!("{text}"))
@@ -141,10 +145,11 @@ impl Machine {
             InitSystem::Systemd => {
                 "journalctl --all --output=short-precise --directory=/var/log/journal"
             }
-            InitSystem::Guest => return Ok(self.read_file("console")),
+            InitSystem::SystemdInQemu => return Ok(self.read_file("console")),
             InitSystem::None => "cat /var/log/tierce-*.log",
         };
-        // The host's journalctl may be too old for these files.
+        // Use the machine's own journalctl, because the host's may be too old for its journal
+        // files.
         let mut command = Command::new("unshare");
         command.arg("--mount-proc").arg("--root").arg(self.path("root"));
         capture_output(command.args(["sh", "-c", dump]))
@@ -171,7 +176,8 @@ pub(crate) fn script_path(name: &str) -> PathBuf {
 
 /// Runs `command`, and returns both of its output streams as one text.
 pub(crate) fn capture_output(command: &mut Command) -> Result<String> {
-    // A pipe would stay open in the daemons that the command starts.
+    // The output goes to a file. Daemons that the command starts would inherit a pipe and keep it
+    // open, so reading it would never end.
     let mut file = tempfile::tempfile_in("/dev/shm")?;
     command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file.try_clone()?);
     let status = command

@@ -1,8 +1,8 @@
 //! Tests the package where users run it: on Debian 13 machines with systemd.
 //!
 //! Each scenario runs as a child process in a `sandbox`. There, a `testbed` boots the machines that
-//! a Markdown `page` lists, and runs its commands. `day` then runs operational events on the
-//! result.
+//! a Markdown `page` lists, and runs the page's commands. The `day` suite then runs operational
+//! events, such as reboots, on the resulting cluster.
 
 mod day;
 mod machine;

@@ -28,7 +28,8 @@ pub(crate) struct CommandBlock {
     /// A machine, or `MACHINE/NODE` for a node of the lab on that machine.
     pub(crate) target: String,
     pub(crate) commands: String,
-    /// Set if an HTML comment names the machines. Such a block runs after `scripts/reader.sh`.
+    /// Set if an HTML comment names the machines. `scripts/reader.sh` is prepended to such a block,
+    /// to supply the files and key presses that the page expects from a human reader.
     pub(crate) is_example: bool,
 }
 
@@ -65,7 +66,8 @@ impl Page {
     }
 }
 
-/// A pattern without a match stays as it is, so that its block fails.
+/// Returns a pattern unchanged if it matches no host, so that its command block fails instead of
+/// being skipped silently.
 fn expand_wildcard<'a>(target: &'a str, hosts: &'a [Host]) -> Vec<&'a str> {
     let matches = |name: &&str| target.strip_suffix('*').is_some_and(|stem| name.starts_with(stem));
     let names: Vec<_> = hosts.iter().map(|host| host.name.as_str()).filter(matches).collect();

@@ -27,7 +27,8 @@ const OPT_IN_SCENARIOS: &[&str] = &[
 const SERVICES_PAGE: &str = "tests/machines/pages/kinds-services.md";
 const PACEMAKER_PAGE: &str = "tests/machines/pages/pacemaker.md";
 
-/// Names and files, with the slowest first.
+/// Each scenario's name and Markdown files. Slow scenarios come first, so that parallel jobs finish
+/// at about the same time.
 const SCENARIOS: &[(&str, &[&str])] = &[
     ("samba", &["docs/samba.md"]),
     ("tour", &["docs/tutorial.md", "tests/machines/pages/tour-before.md", "docs/tour.md"]),

@@ -11,10 +11,12 @@ use crate::machine::{InitSystem, Machine, script_path};
 use crate::page::Page;
 use crate::sandbox::ScenarioPaths;
 
-/// Replaced by the invitation that an earlier block has printed.
+/// In a page's commands, this word is replaced by the invitation that an earlier block has printed
+/// for the target machine.
 const INVITATION_PLACEHOLDER: &str = "INVITATION";
 
-/// Saves the journals when it is dropped. The machines end with the sandbox.
+/// Dropping the testbed saves the machines' journals. It does not stop the machines, which run
+/// until the sandbox exits.
 pub(crate) struct Testbed {
     pub(crate) machines: Vec<Machine>,
     log_dir: PathBuf,
@@ -40,12 +42,12 @@ impl Testbed {
 
     /// Runs each block once, and stops at the first failure.
     pub(crate) fn run_page(&self, page: &Page) -> Result<()> {
-        let (mut printed, started) = (String::new(), Instant::now());
+        let (mut earlier_output, started) = (String::new(), Instant::now());
         for block in &page.blocks {
             let (target, mut commands) = (block.target.as_str(), block.commands.clone());
             eprintln!("== {:.0?}, {target}\n{commands}\n--", started.elapsed());
             if commands.contains(INVITATION_PLACEHOLDER) {
-                let invitation = find_invitation(&printed, target);
+                let invitation = find_invitation(&earlier_output, target);
                 commands =
                     commands.replace(INVITATION_PLACEHOLDER, invitation.context("no invitation")?);
             }
@@ -59,7 +61,7 @@ impl Testbed {
             argv.extend(["sh", "-euc", &commands, "sh", target]);
             let output = self.machine(machine)?.exec(&argv)?;
             eprint!("{output}");
-            printed += &output;
+            earlier_output += &output;
         }
         Ok(())
     }
@@ -78,6 +80,6 @@ impl Drop for Testbed {
     }
 }
 
-fn find_invitation<'a>(printed: &'a str, machine: &str) -> Option<&'a str> {
-    printed.rsplit_once(&format!("# at {machine}\ntierce join "))?.1.lines().next()
+fn find_invitation<'a>(earlier_output: &'a str, machine: &str) -> Option<&'a str> {
+    earlier_output.rsplit_once(&format!("# at {machine}\ntierce join "))?.1.lines().next()
 }

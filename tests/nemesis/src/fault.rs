@@ -11,7 +11,8 @@ use tierce_rig::{FakeWallClock, FrozenMachine, Random};
 use crate::TICKET;
 
 const SECONDS_PER_HOUR: f64 = 3_600.0;
-/// Enough decisions to exhaust the space that a store has preallocated.
+/// `FullDisk` makes this many ledger decisions, which is enough to exhaust the space that a
+/// member's store has preallocated.
 const FULL_DISK_DECISION_COUNT: usize = 60;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, clap::ValueEnum)]
@@ -20,17 +21,18 @@ pub(crate) enum FaultKind {
     KillDaemon,
     /// SIGKILL to a site's guard.
     KillGuard,
-    /// SIGSTOP to a daemon for T/2.
+    /// SIGSTOP to a daemon for half the promise duration T.
     FreezeDaemonHalfT,
-    /// SIGSTOP to a daemon for T.
+    /// SIGSTOP to a daemon for the promise duration T.
     FreezeDaemonOneT,
-    /// SIGSTOP to a daemon for 3T.
+    /// SIGSTOP to a daemon for three times the promise duration T.
     FreezeDaemonThreeT,
-    /// Freezes all processes of a site's machine for T/2, including guard and resource.
+    /// Freezes all processes of a site's machine, including guard and resource, for half the
+    /// promise duration T.
     FreezeMachineHalfT,
-    /// Freezes all processes of a site's machine for T.
+    /// Freezes all processes of a site's machine for the promise duration T.
     FreezeMachineOneT,
-    /// Freezes all processes of a site's machine for 3T.
+    /// Freezes all processes of a site's machine for three times the promise duration T.
     FreezeMachineThreeT,
     /// Drops all packets to and from a member.
     Cut,
@@ -46,10 +48,10 @@ pub(crate) enum FaultKind {
     /// Packets arrive twice and out of order.
     #[value(name = "disorder")]
     DuplicateAndReorder,
-    /// Round trips of up to 80 ms, with jitter.
+    /// Delays each packet by up to 40 ms, plus jitter.
     #[value(name = "slow")]
     HighLatency,
-    /// 2 to 16 kB/s in each direction of a member.
+    /// Limits each link to and from a member to between 2 and 16 kB/s.
     #[value(name = "narrow")]
     LowBandwidth,
     /// Steps a site's wall clock by up to an hour, and later steps it back.
@@ -110,7 +112,7 @@ impl FaultKind {
         )
     }
 
-    /// A frozen machine's guard cannot stop anything either.
+    /// These faults also freeze the guard, so nothing can stop the service until the thaw.
     pub(crate) fn freezes_machine(self) -> bool {
         matches!(
             self,
@@ -118,7 +120,7 @@ impl FaultKind {
         )
     }
 
-    /// Applies when the fault hits the holder and lasts long enough.
+    /// True for the kinds that force a takeover if they hit the holder and last long enough.
     pub(crate) fn causes_takeover(self) -> bool {
         Self::TAKEOVER_CAUSES.contains(&self)
     }
@@ -268,7 +270,7 @@ impl Fault {
             }
             FaultKind::FullDisk => {
                 cluster.disk(member).map_or(Ok(()), tierce_rig::Disk::fill)?;
-                // An idle cluster would not notice the full disk.
+                // Force ledger writes, because an idle member would not notice its full disk.
                 cluster.fill_ledger_in_background(
                     usize::from(member == 0),
                     FULL_DISK_DECISION_COUNT,
@@ -308,11 +310,12 @@ impl Fault {
         match undo {
             UndoAction::Nothing => {}
             UndoAction::StartDaemon => cluster.start_daemon(member)?,
-            // The guard may have killed the frozen daemon, as it should.
+            // An error is ignored, because the guard may rightly have killed the frozen daemon.
             UndoAction::ResumeDaemon => drop(cluster.set_daemon_frozen(member, false)),
             UndoAction::ThawMachine(frozen) => drop(frozen),
             UndoAction::FreeDiskSpace => {
-                // A service manager would restart the daemon while the disk is still full.
+                // Restart an exited daemon before the space is freed, because a service manager
+                // would also restart it on the full disk.
                 if !cluster.is_daemon_running(member) {
                     cluster.start_daemon(member)?;
                 }
@@ -347,7 +350,7 @@ impl Fault {
                 rule.jitter = ms(20);
             }
             FaultKind::LowBandwidth if from == member || to == member => {
-                rule.max_bytes_per_sec = Some(scale(2e3, 16e3) as u32)
+                rule.max_bytes_per_sec = Some(scale(2e3, 16e3) as u32);
             }
             _ => {}
         }

@@ -1,9 +1,9 @@
 //! Injects random faults into real processes, and checks that a service never runs twice.
 //!
-//! Three machines with their own disks run the real binaries behind a switch, with T = 1 s. A round
-//! starts from a healthy cluster, injects and reverts one to three faults, and waits for recovery.
-//! The witness under the ticket records when it ran, and writes to a shared store that refuses
-//! older terms.
+//! Three machines with their own disks run the real binaries behind a switch, with a promise
+//! duration of 1 s. A round starts from a healthy cluster, injects and reverts up to three kinds of
+//! faults, and waits for recovery. The ticket's service is a witness, which records when it ran,
+//! and writes to a shared store that refuses older terms.
 //!
 //! A round fails if:
 //! - the witness ran at both sites at once, however briefly;

@@ -1,11 +1,12 @@
 //! Injects every ordered pair of faults, and checks that the service returns in time after each.
 //!
-//! Each fault hits the site that holds the ticket at that moment, and outlasts the bound. The
-//! second one comes as soon as the first site is healthy again, well within `one-move-per`. So a
-//! majority and a healthy site always exist.
-//! The bound is what `tierce status` showed before the fault.
+//! An outage may last as long as the worst takeover time that `tierce status` showed before the
+//! fault. Each fault hits the current holder, and lasts longer than that bound. The second fault
+//! comes as soon as the cluster is healthy again, so a majority and a healthy site always exist. It
+//! falls well within the ticket's `one-move-per` interval, which must not delay the second
+//! takeover.
 //!
-//! A busy disk can stall all three machines for seconds. So run this on an idle host.
+//! Run this on an idle host, because a busy disk can stall all three machines for seconds.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +17,8 @@ use tierce_rig::tierce::other_site;
 use crate::fault::{Fault, FaultKind};
 use crate::round::{Rig, RoundPlan};
 
-/// The faults of one site. The other kinds are shorter forms of these, or hit all members at once.
+/// The default kinds for `--pairs`. Omits the shorter freezes, the upgrade, and the faults that
+/// only degrade the network.
 pub(crate) const SINGLE_SITE_FAULTS: [FaultKind; 14] = [
     FaultKind::KillDaemon,
     FaultKind::KillGuard,
@@ -33,7 +35,8 @@ pub(crate) const SINGLE_SITE_FAULTS: [FaultKind; 14] = [
     FaultKind::Restart,
     FaultKind::Move,
 ];
-/// Covers the start of the witness and the load of the rig itself. The demo uses the same value.
+/// An outage may exceed its bound by this much, to cover the start of the witness and the load of
+/// the rig itself. The demo uses the same value.
 const OUTAGE_ALLOWANCE: Duration = Duration::from_millis(500);
 
 /// Cycles through all pairs in a random order for `duration`. Returns `true` if all passed.

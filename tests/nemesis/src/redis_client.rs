@@ -17,11 +17,12 @@ use tierce_rig::sites::{NODES_PER_SITE, site_machines};
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 /// Pause between two scans for a node that accepts writes.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
-/// A starting copy reports itself as primary until its resource agent sets its upstream.
+/// A second primary is tolerated for this long, because a starting copy reports itself as primary
+/// until its resource agent sets its upstream.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// First line of a primary's response to `ROLE`.
 const PRIMARY_ROLE_PREFIX: &str = "*3";
-/// Writing the number n sets bit n.
+/// The Redis key of the bitmap that holds all writes. Writing the number n sets bit n.
 const BITMAP_KEY: &str = "numbers";
 
 #[derive(Debug, Default)]
@@ -30,7 +31,7 @@ struct WriteLog {
     acknowledged: [Vec<u32>; 2],
     next_number: u32,
     last_ack_at: Option<MonoTime>,
-    /// Reset by `take_longest_gap`.
+    /// The longest time between two acknowledged writes. `take_longest_gap` resets it.
     longest_gap: Duration,
 }
 

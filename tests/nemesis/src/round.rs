@@ -59,7 +59,7 @@ impl Rig {
     }
 
     pub(crate) fn run_round(&mut self, plan: &RoundPlan) -> anyhow::Result<RoundVerdict> {
-        let (from, writes) = (MonoTime::now(), self.shared_store.write_count());
+        let (from, earlier_write_count) = (MonoTime::now(), self.shared_store.write_count());
         let started_at = Instant::now();
         let mut injected = Vec::new();
         let mut active: Vec<(Fault, UndoAction)> = Vec::new();
@@ -84,7 +84,7 @@ impl Rig {
             }
             while let Some(fault) = pending.next_if(|f| f.start_offset <= next) {
                 let is_running = |site| self.cluster.witness(site, TICKET).is_running();
-                let held = match fault.kind {
+                let counts_for_coverage = match fault.kind {
                     FaultKind::UpgradeInTakeover => {
                         holder_lost && !is_running(other_site(plan.holder))
                     }
@@ -92,11 +92,11 @@ impl Rig {
                 };
                 if let Some(undo) = fault.inject(&mut self.cluster, &self.clocks)? {
                     let holder = fault.member == plan.holder;
-                    holder_lost |= held && holder && fault.kind.causes_takeover();
+                    holder_lost |= counts_for_coverage && holder && fault.kind.causes_takeover();
                     if fault.kind.freezes_machine() {
                         freezes.push(FreezeInterval::starting_now(fault.member));
                     }
-                    injected.push((fault.kind, held));
+                    injected.push((fault.kind, counts_for_coverage));
                     active.push((fault, undo));
                 }
             }
@@ -107,7 +107,7 @@ impl Rig {
         let recovery_time = recovery_started_at.elapsed();
         let findings = evaluate_safety(
             self.cluster.witness_runs(TICKET),
-            &self.shared_store.writes_after(writes),
+            &self.shared_store.writes_after(earlier_write_count),
             from,
             &freezes,
         );

@@ -96,11 +96,12 @@ impl fmt::Display for SiteFault {
 }
 
 impl SiteFault {
-    /// Follows from the lease times of the profile `lan`, and from the time a site needs to detect
-    /// a lost node (1 s), fence it and start the service elsewhere.
+    /// The bound follows from the lease times of the profile `lan`, and from the time a site needs
+    /// to detect a lost node (1 s), fence it and start the service elsewhere.
     fn max_outage(self) -> Duration {
         let local_recovery = Duration::from_secs(1 + 5);
-        // A takeover takes T and two round trips, plus one recovery inside a site.
+        // A takeover takes the promise duration (6 s) and two round trips, plus one recovery inside
+        // a site.
         let takeover = Duration::from_millis(6_000 + 500) + local_recovery;
         match self {
             SiteFault::KillAgent | SiteFault::ManualRevoke => local_recovery,
@@ -127,7 +128,7 @@ struct WitnessLocation {
 }
 
 #[derive(Debug)]
-struct ReportStats {
+struct ReportCollectionStats {
     /// Machines that contributed to the report, including the arbitrator.
     machine_count: usize,
     elapsed: Duration,
@@ -137,7 +138,7 @@ struct Rig {
     sites: MultiNodeRig,
     random: Random,
     last_term: u64,
-    redis_client: Option<RedisWriter>,
+    redis_writer: Option<RedisWriter>,
     cluster_manager: ClusterStack,
 }
 
@@ -155,22 +156,23 @@ pub(crate) fn run(
         boot_delay_secs: BOOT_TIME_SECS,
         network_seed: seed,
         has_private_disks: manager == ClusterStack::Tierce,
-        manager,
+        cluster_stack: manager,
         ..MultiNodeOptions::default()
     };
     let mut rig = Rig {
         sites: MultiNodeRig::start(&plan)?,
         random: Random::new(seed),
         last_term: 0,
-        redis_client: None,
+        redis_writer: None,
         cluster_manager: manager,
     };
     for site in 0..2 {
         let (mut resource, mut constraint) = rig.sites.witness_xml(TICKET);
         if database {
-            let (copies, needs) = rig.sites.prepare_redis_resource(TICKET, site)?;
-            resource += &copies;
-            constraint += &needs;
+            let (redis_resource, redis_constraint) =
+                rig.sites.prepare_redis_resource(TICKET, site)?;
+            resource += &redis_resource;
+            constraint += &redis_constraint;
         }
         if manager == ClusterStack::Pacemaker {
             resource += &MultiNodeRig::slow_resource_xml(BUSY_OPERATION_SECS);
@@ -184,7 +186,7 @@ pub(crate) fn run(
         rig.sites.call_agent(acting, &request)?.is_ok().then_some(())
     });
     anyhow::ensure!(granted.is_some(), "no site takes the ticket{}", rig.sites.log_tails());
-    rig.redis_client =
+    rig.redis_writer =
         database.then(|| RedisWriter::start(rig.sites.net().namespace(ARBITRATOR_INDEX)));
     let (started_at, mut rounds) = (Instant::now(), 0);
     let mut outages: BTreeMap<SiteFault, Vec<Duration>> = BTreeMap::new();
@@ -204,7 +206,7 @@ pub(crate) fn run(
             failure.as_deref().unwrap_or_default()
         );
         let write_gap =
-            rig.redis_client.as_ref().map(|store| store.take_longest_gap().as_millis() as u64);
+            rig.redis_writer.as_ref().map(|writer| writer.take_longest_gap().as_millis() as u64);
         if let Some(write_gap) = write_gap {
             println!("{:>13} the database accepted no writes for {write_gap} ms", "");
         }
@@ -218,7 +220,8 @@ pub(crate) fn run(
         outages.entry(kind).or_default().push(elapsed);
         if failure.is_some() {
             failed += 1;
-            // Collect the recordings now, because they are on the machines' tmpfs.
+            // Collect the flight recordings now, because they are on the machines' tmpfs and vanish
+            // with the rig.
             let report = rig.collect_report();
             println!("a report: {report:?}");
             println!("FAILED: files are kept in {}", rig.sites.keep_files().display());
@@ -236,12 +239,12 @@ pub(crate) fn run(
             kind.max_outage()
         );
     }
-    if let Some(store) = &rig.redis_client {
-        println!("{} writes were acknowledged by both copies", store.acknowledged_count());
+    if let Some(writer) = &rig.redis_writer {
+        println!("{} writes were acknowledged by both copies", writer.acknowledged_count());
     }
     println!("{rounds} rounds, {failed} failed, seed {seed}");
     if failed == 0 {
-        let ReportStats { machine_count, elapsed } = rig.collect_report()?;
+        let ReportCollectionStats { machine_count, elapsed } = rig.collect_report()?;
         println!(
             "a report of {machine_count} machines took {elapsed:.1?} (limit {MAX_REPORT_TIME:?})"
         );
@@ -254,7 +257,7 @@ pub(crate) fn run(
 
 impl Rig {
     /// Runs `tierce report` on the first machine, which collects from all the others.
-    fn collect_report(&self) -> anyhow::Result<ReportStats> {
+    fn collect_report(&self) -> anyhow::Result<ReportCollectionStats> {
         let (config, to) =
             (self.sites.machine_path(0, "agent.toml"), self.sites.shared_path("report.tar.gz"));
         let to = to.to_str().context("the report path is not UTF-8")?;
@@ -264,7 +267,10 @@ impl Rig {
         let view: Value = serde_json::from_str(&output)?;
         let contributors =
             view["members"].as_array().into_iter().flatten().filter(|m| m["folder"].is_string());
-        Ok(ReportStats { machine_count: contributors.count(), elapsed: started_at.elapsed() })
+        Ok(ReportCollectionStats {
+            machine_count: contributors.count(),
+            elapsed: started_at.elapsed(),
+        })
     }
 
     fn random_index(&mut self, range: Range<usize>) -> usize {
@@ -282,10 +288,10 @@ impl Rig {
         match kind {
             SiteFault::PowerOffNode => self.sites.bmc(target).lock_machine().power_off(),
             SiteFault::KillNodeDaemon => {
-                self.signal_processes(target, &["tierce-site"], Signal::SIGKILL)
+                self.signal_processes(target, &["tierce-site"], Signal::SIGKILL);
             }
             SiteFault::KillAgent => {
-                self.signal_processes(target, &["tierce-agent"], Signal::SIGKILL)
+                self.signal_processes(target, &["tierce-agent"], Signal::SIGKILL);
             }
             SiteFault::FreezeDaemons => {
                 self.signal_processes(target, &["tierce-site", "tierce-agent"], Signal::SIGSTOP);
@@ -366,7 +372,8 @@ impl Rig {
     }
 
     /// Waits until all nodes are up, both sites agree on the holder, and the witness runs on
-    /// exactly one of its nodes. Fails if the term has decreased or the database has lost writes.
+    /// exactly one node, which belongs to the holder. Fails if the term has decreased or the
+    /// database has lost writes.
     fn wait_until_healthy(&mut self) -> anyhow::Result<WitnessLocation> {
         let term = self.last_term;
         let found = poll_until(RECOVERY_TIMEOUT, || {
@@ -388,11 +395,12 @@ impl Rig {
         })?;
         anyhow::ensure!(new_term >= term, "term {new_term} after term {term}");
         self.last_term = new_term;
-        if let Some(store) = &self.redis_client {
-            let serves = poll_until(RECOVERY_TIMEOUT, || store.is_accepting_writes().then_some(()));
+        if let Some(writer) = &self.redis_writer {
+            let serves =
+                poll_until(RECOVERY_TIMEOUT, || writer.is_accepting_writes().then_some(()));
             let site_status = || self.sites.format_diagnostics(site);
             anyhow::ensure!(serves.is_some(), "the database accepts no writes{}", site_status());
-            store.verify_no_lost_writes(site)?;
+            writer.verify_no_lost_writes(site)?;
         }
         Ok(WitnessLocation { site, node })
     }

@@ -11,7 +11,7 @@ use crate::verdict::RoundVerdict;
 #[derive(Clone, Copy, Debug)]
 struct FaultCoverage {
     kind: FaultKind,
-    /// Counts only the rounds in which this kind was the main fault.
+    /// How often `select_next_kind` has chosen this kind as the main fault of a round.
     times_selected: usize,
     injections: usize,
     injections_while_held: usize,
@@ -20,13 +20,13 @@ struct FaultCoverage {
 #[derive(Debug)]
 pub(crate) struct RunStats {
     coverage: Vec<FaultCoverage>,
-    /// Per kind. Only injections while the ticket is held count.
+    /// How often each kind must be injected while the ticket is held.
     min_injections: usize,
     rounds: usize,
     failed_rounds: usize,
     holder_changes: usize,
     max_recovery_time: Duration,
-    max_write_after_thaw: Option<Duration>,
+    longest_writing_after_thaw: Option<Duration>,
 }
 
 impl RunStats {
@@ -45,12 +45,13 @@ impl RunStats {
             failed_rounds: 0,
             holder_changes: 0,
             max_recovery_time: Duration::ZERO,
-            max_write_after_thaw: None,
+            longest_writing_after_thaw: None,
         }
     }
 
-    /// Every second round picks the least covered kind. Doing so always would starve the others if
-    /// one kind cannot be injected on this host.
+    /// Picks the least often selected kind, but in every second round prefers a kind that still
+    /// lacks coverage. Preferring it in all rounds would starve the others if that kind cannot be
+    /// injected on this host.
     pub(crate) fn select_next_kind(&mut self) -> FaultKind {
         let prefer_undercovered = self.rounds % 2 == 1;
         let key = |c: &&mut FaultCoverage| {
@@ -70,7 +71,8 @@ impl RunStats {
 
     pub(crate) fn record_round(&mut self, verdict: &RoundVerdict) {
         for (kind, held) in &verdict.injected_faults {
-            // An unselected kind can be injected as part of another one.
+            // A kind may have no entry: `UpgradeInTakeover` also injects a cut or a power loss,
+            // even if `--only` excludes those kinds.
             if let Some(c) = self.coverage.iter_mut().find(|c| c.kind == *kind) {
                 c.injections += 1;
                 c.injections_while_held += usize::from(*held);
@@ -80,8 +82,8 @@ impl RunStats {
         self.failed_rounds += usize::from(!verdict.passed());
         self.holder_changes += usize::from(verdict.holder_changed);
         self.max_recovery_time = self.max_recovery_time.max(verdict.recovery_time);
-        self.max_write_after_thaw =
-            self.max_write_after_thaw.max(verdict.findings.last_write_after_thaw);
+        self.longest_writing_after_thaw =
+            self.longest_writing_after_thaw.max(verdict.findings.last_write_after_thaw);
     }
 
     /// Counts a round that ended with an error, such as a cluster that did not recover.
@@ -106,7 +108,10 @@ impl RunStats {
 
     pub(crate) fn summary_json(&self) -> Value {
         json!({
-            "rounds": self.rounds, "failed": self.failed_rounds, "moved": self.holder_changes, "due": self.min_injections,
+            "rounds": self.rounds,
+            "failed": self.failed_rounds,
+            "moved": self.holder_changes,
+            "due": self.min_injections,
             "healed_in_at_most_ms": self.max_recovery_time.as_millis() as u64,
         })
     }
@@ -132,7 +137,7 @@ impl fmt::Display for RunStats {
              changed; recovered after at most {:.1} s",
             self.max_recovery_time.as_secs_f64(),
         )?;
-        self.max_write_after_thaw.map_or(Ok(()), |d| {
+        self.longest_writing_after_thaw.map_or(Ok(()), |d| {
             let ms = d.as_secs_f64() * 1e3;
             write!(f, "; a machine that thawed was refused for at most {ms:.1} ms")
         })

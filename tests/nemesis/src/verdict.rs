@@ -12,7 +12,8 @@ use crate::fault::FaultKind;
 /// Time for the guard of a thawed machine to notice the missed deadline and stop the service.
 const THAW_GRACE_PERIOD: Duration = Duration::from_millis(250);
 
-/// While a whole machine is frozen, its guard cannot stop the service.
+/// A period in which a site's whole machine was frozen. It does not count as overlap, because the
+/// guard was frozen too and could not stop the service.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FreezeInterval {
     pub(crate) site: usize,
@@ -51,7 +52,8 @@ pub(crate) struct SafetyFindings {
     /// The time for which the witness ran at both sites.
     #[serde(rename = "overlap_ms", serialize_with = "serialize_millis")]
     pub(crate) overlap: Duration,
-    /// Writes of a superseded holder, except those that a freeze excuses.
+    /// Writes that the shared store refused for their old term. Excludes those of a frozen site, up
+    /// to the end of the grace period after its thaw.
     #[serde(rename = "refused")]
     pub(crate) refused_writes: usize,
     /// Time from a thaw to that machine's last refused write within the grace period.
@@ -59,7 +61,7 @@ pub(crate) struct SafetyFindings {
     pub(crate) last_write_after_thaw: Option<Duration>,
 }
 
-/// Clips the intervals to start at `from`, and removes the time that freezes excuse.
+/// Clips the intervals to start at `from`, and cuts out each freeze with its grace period.
 fn unfrozen_intervals(
     intervals: [Vec<WitnessRun>; 2],
     from: MonoTime,

@@ -1,8 +1,8 @@
 //! A BMC that answers from a cassette, on virtual time, behind a network that can fail.
 //!
-//! The cassette has the decrypted requests and answers of a session. On replay, they are encrypted
-//! and signed again, with any password. So a recording contains no secret. A client that repeats,
-//! delays or reorders its requests still gets a fresh answer with a valid signature.
+//! The cassette holds the decrypted requests and responses of a session, so it contains no secret.
+//! On replay, each response is encrypted and signed again with the password that the test chooses.
+//! A client that retries a request therefore gets a fresh response with a valid signature.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -194,8 +194,8 @@ impl Bmc {
         };
         let (latency, data) = match line.and_then(&mut self.chassis) {
             Some(response) => response,
-            // Setting privileges and closing the session are part of the protocol, and are not
-            // recorded.
+            // Network function 6 covers session commands, such as setting privileges and closing.
+            // Cassettes do not record those, so reply with success.
             _ if request.netfn == 6 => {
                 (Duration::from_millis(1), [&[0], &request.data[..]].concat())
             }

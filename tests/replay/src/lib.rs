@@ -1,10 +1,12 @@
-//! Replays the cassettes that `tierce_fencing` records, on virtual time.
+//! Replays cassettes on virtual time. A cassette is a recording, made by `tierce_fencing`, of the
+//! requests to a fence device and its responses.
 //!
 //! A recording of a real device thus becomes a permanent test. A test can also add a [`Fault`] that
 //! nobody would cause in a real rack.
 //!
-//! The unit tests of `tierce_fencing` link a second copy of that crate through this one. So
-//! [`CassettePlayer`] and [`ipmi::Bmc`] take text and octets, and none of its types.
+//! The unit tests of `tierce_fencing` link a second copy of that crate through this one, and the
+//! types of the two copies are incompatible. [`CassettePlayer`] and [`ipmi::Bmc`] therefore take
+//! only strings and bytes.
 
 #![allow(clippy::missing_errors_doc, reason = "callers are tests, which fail on any error")]
 #![forbid(unsafe_code)]

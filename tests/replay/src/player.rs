@@ -10,11 +10,11 @@ use tierce_fencing::{Cassette, CassetteKey};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     Drop,
-    /// In milliseconds.
+    /// Delays the delivery by this many milliseconds.
     Delay(u64),
     /// Keeps at most this many octets.
     Truncate(usize),
-    /// Overwrites the octet at this offset with this value.
+    /// Holds an offset and a value. Overwrites the byte at the offset with the value.
     CorruptOctet(usize, u8),
     /// Delivers a datagram twice. Has no effect on HTTP responses or program output.
     Duplicate,
@@ -30,7 +30,7 @@ pub struct CassettePlayer {
 
 #[derive(Debug, Default)]
 struct PlaybackState {
-    last_switch_command: String,
+    last_power_command: String,
     track_positions: BTreeMap<(String, String), usize>,
     response_count: usize,
     /// Keyed by response number, counted from 1.
@@ -47,8 +47,8 @@ impl CassettePlayer {
         Self { cassette: Arc::new(cassette), state: Arc::new(Mutex::new(state)) }
     }
 
-    /// An exhausted track repeats its last response. Returns `None` if the query was never
-    /// recorded.
+    /// Returns the latency, the next recorded response to `query`, and the fault to inject. Once
+    /// the recorded responses run out, the last one repeats. Returns `None` if none matches.
     pub(crate) fn next_response(
         &self,
         query: &CassetteKey,
@@ -56,9 +56,10 @@ impl CassettePlayer {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let matches_query = |track: &&Track| track.request == query.request;
         let matches_state = |track: &&Track| {
-            matches_query(track) && track.after_command == state.last_switch_command
+            matches_query(track) && track.after_command == state.last_power_command
         };
-        // A command that is repeated now may have been sent only once in the recording.
+        // The client may repeat a power command that the recording has only once. So a power
+        // command falls back to any track for that request, whichever command preceded it.
         let fallback =
             || self.cassette.tracks.iter().find(matches_query).filter(|_| query.changes_power);
         let track = self.cassette.tracks.iter().find(matches_state).or_else(fallback)?;
@@ -70,23 +71,24 @@ impl CassettePlayer {
         *position += 1;
         state.response_count += 1;
         if query.changes_power {
-            state.last_switch_command.clone_from(&query.request);
+            state.last_power_command.clone_from(&query.request);
         }
         let fault = state.faults.get(&state.response_count).copied();
         Some((Duration::from_millis(response.latency_ms), response.response.clone(), fault))
     }
 
     /// Replays the run of a program, or returns `None` if the cassette has no such run.
-    /// `switches` says whether `line` is a command that changes later answers.
-    pub fn replay_program(&self, line: &str, switches: bool) -> Option<ReplayedOutput> {
-        let query = CassetteKey { request: line.to_owned(), changes_power: switches };
+    /// `changes_power` must be true if `line` switches the power, which affects later responses.
+    pub fn replay_program(&self, line: &str, changes_power: bool) -> Option<ReplayedOutput> {
+        let query = CassetteKey { request: line.to_owned(), changes_power };
         let (duration, RecordedResponse::Program { mut exit, stdout, stderr }, fault) =
             self.next_response(&query)?
         else {
             return None;
         };
         let (mut duration, mut octets) = (Some(duration), stdout.into_bytes());
-        // No single fault changes both the exit code and the output.
+        // Each fault corrupts either the output or the exit code, never both. `CorruptOctet`
+        // changes the exit code if its offset lies beyond the output.
         match fault {
             Some(Fault::Drop) => duration = None,
             Some(Fault::Delay(ms)) => duration = duration.map(|d| d + Duration::from_millis(ms)),
@@ -125,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn response_depends_on_query_and_last_switch_command() {
+    fn response_depends_on_query_and_last_power_command() {
         let recorder = Recorder::new();
         let response = |text: &str| RecordedResponse::HexBytes(text.to_owned());
         for (line, text) in

@@ -137,14 +137,14 @@ impl Bmc {
             .map_err(RigError::io("writing the BMC's power state"))
     }
 
-    /// Stops or continues the simulator process, so that IPMI requests time out.
+    /// Suspends or resumes `ipmi_sim`. IPMI requests time out while it is suspended.
     pub fn set_hung(&self, is_hung: bool) -> Result<()> {
         let signal = if is_hung { Signal::SIGSTOP } else { Signal::SIGCONT };
         let result = kill(Pid::from_raw(self.simulator.id().cast_signed()), signal);
         result.map_err(RigError::io("signalling ipmi_sim"))
     }
 
-    /// Power commands block while the guard is held.
+    /// Power commands block until the returned `MutexGuard` is dropped.
     pub fn lock_machine(&self) -> MutexGuard<'_, Machine> {
         self.machine.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -59,8 +59,8 @@ impl fmt::Display for MonoTime {
     }
 }
 
-/// Converts a log line's timestamp using the current offset between the two clocks. The result is
-/// wrong if the wall clock was stepped in between.
+/// Converts a log line's timestamp, using the current offset between the wall clock and the
+/// monotonic clock. The result is wrong if the wall clock was stepped since the line was logged.
 pub fn monotonic_from_rfc3339(text: &str) -> Option<MonoTime> {
     let wall_ns = text.parse::<Timestamp>().ok()?.as_nanosecond();
     let offset_ns = i128::from(read_clock_ns(ClockId::CLOCK_REALTIME))

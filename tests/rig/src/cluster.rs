@@ -83,8 +83,9 @@ pub(crate) fn bmc_address(bmc_host: usize, n: usize) -> SocketAddrV4 {
     SocketAddrV4::new(VirtualNetwork::address(bmc_host), BMC_BASE_PORT + n as u16)
 }
 
-/// The settings for a node without an agent: machine `n` of `nodes`, with its state in `dir`.
-/// Hand them over with [`NodeSettings::write`], as the agent does.
+/// Builds the cluster daemon's settings for machine `n` of `nodes`, with its state in `dir`. The
+/// agent normally generates them. A test without an agent passes them on with
+/// [`NodeSettings::write`].
 pub fn node_settings(n: usize, nodes: Range<usize>, dir: &Path, key: &Path) -> NodeSettings {
     let node = |n| NodeEntry {
         name: BmcCluster::node_name(n),

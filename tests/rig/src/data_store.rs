@@ -1,4 +1,4 @@
-//! A real data store that follows a ticket between two sites.
+//! Runs a real data store, replicated between two sites, whose primary is at the ticket's holder.
 //!
 //! A client at each site writes continuously and logs each acknowledged write. The scripts in
 //! `tests/stores` contain the store-specific code, and `postgresql.sh` documents their interface.
@@ -77,7 +77,7 @@ impl AckedWrite {
     }
 }
 
-/// Two sites with a copy each, and an arbitrator.
+/// Two sites that each have a copy of the data, and an arbitrator.
 #[derive(Debug)]
 pub struct ReplicatedSites {
     processes: Vec<ChildProcess>,
@@ -88,9 +88,9 @@ pub struct ReplicatedSites {
 }
 
 impl ReplicatedSites {
-    /// Starts the members, prepares the stores, and adds the ticket by a reload, without granting
-    /// it. `settings` holds extra keys of `[ticket.data]`, such as `max-loss`. If the members get
-    /// their own disks, so does each store.
+    /// Starts the members, creates the data stores, and adds the ticket by a reload, without
+    /// granting it. `settings` holds extra keys of `[ticket.data]`, such as `max-loss`. If
+    /// `options` gives the members private disks, each data store also gets one.
     pub fn start(store: StoreScript, settings: &str, options: TwoSiteOptions) -> Result<Self> {
         let dir = create_temp_dir("data-")?;
         let result = fs::set_permissions(&dir, Permissions::from_mode(0o777));
@@ -136,7 +136,7 @@ impl ReplicatedSites {
         self.disks.get(site)
     }
 
-    /// Also discards the unsynced writes on the member's disks.
+    /// Powers the member's machine off, and discards the unsynced writes on its disks.
     pub fn power_cut(&mut self, member: usize) -> Result<()> {
         self.cluster.net().isolate(member);
         self.disk(member).map_or(Ok(()), Disk::cut_power)?;
@@ -189,14 +189,14 @@ impl ReplicatedSites {
         self.spawn_action(site, "write", "acknowledged")
     }
 
-    /// Boots a site's machine and starts its client, but not its agent.
+    /// Boots a site's machine and its data store, and starts the writing client, but not the agent.
     pub fn boot_without_agent(&mut self, site: usize) -> Result<()> {
         self.cluster.boot_without_daemon(site)?;
         self.boot_store(site)?;
         self.start_writer(site)
     }
 
-    /// Boots a site's machine, and starts its client and its agent.
+    /// Boots a site's machine and its data store, and starts the writing client and the agent.
     pub fn power_on(&mut self, site: usize) -> Result<()> {
         self.boot_without_agent(site)?;
         self.cluster.start_daemon(site)
@@ -219,7 +219,7 @@ impl ReplicatedSites {
         self.all_acked_writes().windows(2).filter(|w| w[0].timeline > w[1].timeline).count()
     }
 
-    /// The acknowledged writes that the copy at this site lacks.
+    /// Returns the acknowledged writes that are missing from the copy at site `primary`.
     pub fn lost_writes(&self, primary: usize) -> Result<Vec<AckedWrite>> {
         let mut writes = self.all_acked_writes();
         let keys = self.run_action(primary, &["keys"])?;

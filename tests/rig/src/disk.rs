@@ -20,7 +20,8 @@ const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The image is sparse, so unused space costs nothing.
 const IMAGE_SIZE_MIB: u64 = 384;
 const FILLER_FILE_NAME: &str = "filler";
-/// Largest first. The last size leaves less than one block free.
+/// `fill` writes chunks of each size in turn until one no longer fits. The last size is one block,
+/// so less than a block stays free.
 const FILL_CHUNK_SIZES: [usize; 3] = [1 << 20, 1 << 16, 1 << 12];
 
 /// Enters a new mount namespace, so that later mounts vanish with this process. Must be called
@@ -132,7 +133,8 @@ impl Disk {
         thaw_filesystem(&self.mount_point);
     }
 
-    /// Syncs the removal. Otherwise the next `cut_power` could undo it and leave the disk full.
+    /// Undoes `fill`. The removal is synced, because otherwise the next `cut_power` could bring the
+    /// filler file back.
     pub fn remove_filler(&self) -> Result<()> {
         let context = || RigError::io(format!("emptying {}", self.mount_point.display()));
         match fs::remove_file(self.mount_point.join(FILLER_FILE_NAME)) {
@@ -163,7 +165,7 @@ fn thaw_filesystem(mount_point: &Path) {
     let _ = filesystem_ioctl(mount_point, FITHAW);
 }
 
-/// Must precede the removal of `dir`. Frozen file systems are thawed first.
+/// Thaws and unmounts every file system under `dir`, so that `dir` can be removed.
 pub(crate) fn unmount_below(dir: &Path) {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     for mount_point in mounts.lines().filter_map(|line| line.split(' ').nth(1)) {

@@ -48,7 +48,8 @@ pub enum RigError {
     /// Delay or loss was requested for a link that does not pass through the switch.
     UnswitchedLink(String),
     LabAlreadyRunning(String),
-    /// The name is unknown, or omitted without exactly one running lab. Lists the running labs.
+    /// No running lab has the given name, or no name was given and the number of running labs is
+    /// not one. Holds the names of the running labs.
     NoUniqueLab(Vec<String>),
     /// The process that owns the lab has rejected the request.
     Refused {

@@ -1,8 +1,8 @@
 //! A store shared by both sites, which rejects writes with an outdated term.
 //!
-//! It models a database that checks fencing tokens. The witnesses write to it, which puts the
-//! sites' claims to be the holder in a single order. A rejected write comes from a superseded
-//! holder.
+//! It models a database that checks fencing tokens. Each site's witness service writes to it while
+//! it runs, so the store sees the writes of both sites in one order. A rejected write shows that an
+//! old holder was still running after its successor had written.
 //!
 //! The store is a thread of the rig behind a datagram socket, so that a frozen or killed writer
 //! cannot block the others.
@@ -27,7 +27,7 @@ pub struct WriteAttempt {
     pub received_at: MonoTime,
 }
 
-/// The serving thread runs until the process exits.
+/// Dropping the store does not stop its thread, which runs until the process exits.
 #[derive(Debug)]
 pub struct FencedStore {
     socket_path: PathBuf,
@@ -80,7 +80,7 @@ fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 pub fn send_write(socket: &UnixDatagram, path: &Path, site: &str, term: u64, sequence: u64) {
-    // The witness cannot do anything about a store that is full or gone.
+    // Ignore errors: the writer can do nothing if the store's socket is full or gone.
     let _ = socket.send_to(format!("{site} {term} {sequence}").as_bytes(), path);
 }
 

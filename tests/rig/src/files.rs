@@ -23,7 +23,8 @@ fn process_dir_prefix() -> String {
     format!("{TEMP_DIR_PREFIX}{}-", std::process::id())
 }
 
-/// The name starts with `tierce-rig-PID-` and `label`, which the cleanup functions rely on.
+/// The directory's name starts with `tierce-rig-PID-` followed by `label`. Cleanup after a signal
+/// or a crash finds the directory by that prefix.
 pub fn create_temp_dir(label: &str) -> Result<TempDir> {
     create_temp_dir_in(&std::env::temp_dir(), label)
 }

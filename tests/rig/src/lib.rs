@@ -15,8 +15,8 @@
 //!   each machine's init process when the rig exits for any reason, and all other processes with
 //!   it.
 //! - *One clock.* Every timestamp is a `MonoTime`: `CLOCK_MONOTONIC` in nanoseconds.
-//! - *Fairness.* Switch rules do not depend on the product. Only [`net::Look`] inspects payloads,
-//!   for a product whose datagrams are not encrypted.
+//! - *Fairness.* Switch rules do not depend on the product. Only `PayloadPattern` inspects
+//!   payloads, for a product whose datagrams are not encrypted.
 //!
 //! Start with [`net`] and [`Machine`], then read [`Witness`]. [`tierce`], [`booth`] and
 //! [`pacemaker`] run the products, and [`redis`], `data_store` and [`samba`] run services.

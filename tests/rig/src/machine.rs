@@ -1,8 +1,8 @@
 //! A simulated machine with its own network, PID and mount namespaces, which can be powered off.
 //!
-//! Its init process (`tierce-rig-tool init`) mounts `/proc` and a fresh `/run`, then only reaps.
-//! Power-off sends SIGKILL to init, and the kernel kills the rest of the PID namespace. Init has a
-//! parent-death signal, so killing the rig also ends its machines.
+//! Its init process (`tierce-rig-tool init`) mounts `/proc` and a fresh `/run`, and afterwards only
+//! reaps orphans. Power-off sends SIGKILL to init, and the kernel kills the rest of the PID
+//! namespace. Init has a parent-death signal, so killing the rig also ends its machines.
 //!
 //! Each machine spawns processes on a dedicated thread, because a child's PID namespace is a
 //! property of the forking thread.
@@ -42,7 +42,7 @@ pub struct Machine {
     name: String,
     init_program: PathBuf,
     namespace: Arc<Namespace>,
-    unplugged_when_off: &'static [&'static str],
+    interfaces_down_when_off: &'static [&'static str],
     running: Option<RunningState>,
 }
 
@@ -62,7 +62,7 @@ impl Machine {
             name: name.to_owned(),
             init_program: tool.to_owned(),
             namespace: Arc::clone(namespace),
-            unplugged_when_off: &[],
+            interfaces_down_when_off: &[],
             running: None,
         };
         machine.power_on()?;
@@ -77,10 +77,11 @@ impl Machine {
         &self.namespace
     }
 
-    /// These interfaces go down with the power. Otherwise the kernel would close the machine's
-    /// connections and answer on its addresses. The machine's boot must bring them up again.
+    /// Makes `power_off` take `interfaces` down. The network namespace survives a power-off, so the
+    /// kernel would otherwise close the machine's connections and still answer on its addresses.
+    /// The caller must bring the interfaces up again at boot.
     pub fn unplug_when_off(&mut self, interfaces: &'static [&'static str]) {
-        self.unplugged_when_off = interfaces;
+        self.interfaces_down_when_off = interfaces;
     }
 
     /// Starts only init, with an empty `/run`. Does nothing if the machine is already on.
@@ -119,8 +120,7 @@ impl Machine {
                 response: outcome,
             });
         }
-        let namespace_path =
-            |map_error: &str| format!("/proc/{}/ns/{map_error}", init_process.pid());
+        let namespace_path = |kind: &str| format!("/proc/{}/ns/{kind}", init_process.pid());
         let mounts = File::open(namespace_path("mnt")).map_err(map_error())?;
         let namespace_inode = fs::metadata(namespace_path("pid")).map_err(map_error())?.ino();
         let mounts = Arc::new(OwnedFd::from(mounts));
@@ -136,26 +136,28 @@ impl Machine {
 
     /// Blocks until all processes have died, for at most `POWER_OFF_TIMEOUT`.
     pub fn power_off(&mut self) {
-        let runtime = self.host_path("/run").and_then(|path| fs::metadata(path).ok());
+        let run_dir_metadata = self.host_path("/run").and_then(|path| fs::metadata(path).ok());
         let Some(mut running) = self.running.take() else { return };
-        for interface in self.unplugged_when_off {
+        for interface in self.interfaces_down_when_off {
             let _ = self.namespace.run_ip(&["link", "set", interface, "down"]);
         }
         let _ = running.init.signal(Signal::SIGKILL);
-        // Init lingers until all other processes have been reaped, but no longer runs.
+        // Count init as dead. It no longer runs, but it lingers until all other processes in its
+        // namespace have been reaped.
         let init_process = running.init.pid();
         let is_dead = |pid: &Pid| *pid == init_process || !is_alive(*pid);
         poll_until(POWER_OFF_TIMEOUT, || {
             pids_in_namespace(running.pid_namespace_inode).iter().all(is_dead).then_some(())
         });
-        if let Some(runtime) = runtime {
-            remove_cgroups(runtime.dev());
+        if let Some(run_dir_metadata) = run_dir_metadata {
+            remove_cgroups(run_dir_metadata.dev());
         }
         running.spawn_requests = None;
         if let Some(thread) = running.spawner_thread.take() {
             let _ = thread.join();
         }
-        // Waiting for init here would deadlock, because the caller may still have children to reap.
+        // Reap init on another thread. Waiting here could deadlock, because init only exits after
+        // the caller has reaped the processes that it started on this machine.
         let mut init_process = running.init;
         std::thread::spawn(move || init_process.kill());
     }
@@ -213,7 +215,8 @@ impl Machine {
         self.running.as_ref().map(|running| running.init.pid())
     }
 
-    /// Maps an absolute path in the machine's mount namespace. `None` while powered off.
+    /// Returns the path under which the host reaches the machine's absolute `path`, or `None` while
+    /// the machine is powered off.
     pub fn host_path(&self, path: &str) -> Option<PathBuf> {
         Some(PathBuf::from(format!("/proc/{}/root{path}", self.init_pid()?)))
     }
@@ -242,7 +245,8 @@ impl Drop for Machine {
     }
 }
 
-/// Removes the empty cgroups of a machine's resources. They are named after the device of its /run.
+/// Removes the cgroups of a machine's resources once they are empty. Their names end with `device`,
+/// the device number of the machine's `/run`.
 fn remove_cgroups(device: u64) {
     let Ok(Ok(entries)) = find_cgroup_root().map(fs::read_dir) else { return };
     for entry in entries.flatten() {

@@ -10,8 +10,9 @@ use crate::cluster::BmcCluster;
 use crate::error::{Result, RigError};
 use crate::machine::Machine;
 
-/// Gives each machine private copies of the writable directories. `$0` is the config directory.
-/// Only `$1`, which holds Pacemaker's state, survives a reboot.
+/// Mounts private writable directories for one machine, then starts corosync and Pacemaker. `$0` is
+/// the config directory. `$1` holds Pacemaker's state, and is the only private directory that
+/// survives a reboot.
 const START_SCRIPT: &str = "
 set -e
 for place in /dev/shm /var/lib/corosync /var/log; do mount -t tmpfs own $place; done
@@ -74,8 +75,9 @@ pub fn install_witness_agent(config_dir: &Path, tool: &Path) -> Result<()> {
     install().map_err(map_error())
 }
 
-/// Delays later starts by ten seconds, like a real boot. Pacemaker exits if it rejoins early enough
-/// to be notified of its own fencing.
+/// Makes later calls of `start` wait ten seconds before corosync starts, like a real boot. Without
+/// the delay, a fenced node can rejoin early enough to be notified of its own fencing, which makes
+/// Pacemaker exit.
 pub fn enable_boot_delay(config_dir: &Path) -> Result<()> {
     std::fs::write(config_dir.join("slow"), "").map_err(RigError::io("delaying Pacemaker"))
 }

@@ -48,7 +48,8 @@ impl CpuTime {
 /// Returns `None` if the process no longer exists.
 pub fn read_cpu_time(pid: Pid) -> Option<CpuTime> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // utime, stime, cutime and cstime are fields 14 to 17, in ticks. The name is field 2.
+    // utime, stime, cutime and cstime are fields 14 to 17, in clock ticks. Count from the end of
+    // field 2, the command name in parentheses, because the name may contain spaces.
     let fields: Vec<u64> = stat
         .rsplit_once(')')?
         .1

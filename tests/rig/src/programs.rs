@@ -5,7 +5,8 @@ use std::process::Command;
 
 use crate::error::{Result, RigError};
 
-/// Overrides the default, which is the directory of the current executable.
+/// This variable names the directory of the built programs. The default is the directory of the
+/// current executable.
 const PROGRAM_DIR_ENV: &str = "TIERCE_RIG_PROGRAMS";
 
 /// The programs that an upgrade of a member replaces.
@@ -63,7 +64,8 @@ impl Programs {
         Self::from_dir(dir)
     }
 
-    /// Falls back to `tierce-lab`, which can act as the rig tool where that is not installed.
+    /// Falls back to `tierce-lab` if `tierce-rig-tool` is missing, because it contains the same
+    /// helpers.
     pub fn rig_tool_path(&self) -> Result<PathBuf> {
         self.path("tierce-rig-tool").or_else(|_| self.path("tierce-lab"))
     }
@@ -84,7 +86,8 @@ impl Programs {
         Ok(())
     }
 
-    /// The path of a program in [`Self::locate`]. Cargo builds the program if it is missing.
+    /// Returns the path of `name` in the directory that [`Self::locate`] finds. Runs `cargo build`
+    /// first if the program is missing.
     pub fn ensure_built(name: &str) -> Result<PathBuf> {
         let programs = Self::locate()?;
         if programs.path(name).is_err() {

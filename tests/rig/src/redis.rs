@@ -39,7 +39,8 @@ impl RedisClient {
         Some(value)
     }
 
-    /// Returns true if that many replicas acknowledge this connection's writes within a second.
+    /// Returns true if at least `replicas` replicas acknowledge this connection's writes within a
+    /// second.
     pub fn wait_for_replicas(&mut self, replicas: usize) -> bool {
         let acknowledged = self.send_command(&format!("WAIT {replicas} 1000"));
         acknowledged

@@ -8,7 +8,8 @@ use crate::error::{Result, RigError};
 
 const FAKETIME_LIBRARY: &str = "faketime/libfaketimeMT.so.1";
 
-/// Applies to processes that are started with the variables from `environment`.
+/// A wall clock with an adjustable offset. Only processes that are started with the variables from
+/// `environment` see it.
 #[derive(Clone, Debug)]
 pub struct FakeWallClock {
     library: PathBuf,

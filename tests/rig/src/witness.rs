@@ -12,8 +12,8 @@ use crate::limits::WITNESS_HEARTBEAT_INTERVAL;
 pub struct WitnessRun {
     /// The first heartbeat.
     pub started_at: MonoTime,
-    /// The end of the stop action. If the process was killed, its last heartbeat plus two
-    /// intervals.
+    /// The end of the stop action. If no stop action ended the run, this is its last heartbeat plus
+    /// two heartbeat intervals.
     pub ended_at: MonoTime,
 }
 
@@ -71,7 +71,7 @@ pub(crate) fn path_with_suffix(log: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// The witness of one resource at one site.
+/// A handle to the log and control files of one witness resource.
 #[derive(Clone, Debug)]
 pub struct Witness {
     log_path: PathBuf,
@@ -90,8 +90,9 @@ impl Witness {
         fs::write(StopBehavior::control_file(&self.log_path), stop.encode())
     }
 
-    /// Sets the term in replies to probes. This is for a witness that keeps running while its route
-    /// moves. Otherwise the agent supplies the term at the start.
+    /// Sets the term in replies to probes. This is only needed if the witness keeps running while
+    /// the route to it moves between sites. Normally the agent passes the term when it starts the
+    /// witness.
     pub fn set_term(&self, term: u64) -> std::io::Result<()> {
         crate::multicall::responder::write_term(&self.log_path, term)
     }
@@ -122,8 +123,8 @@ impl Witness {
         })
     }
 
-    /// Deletes the files of runs that ended earlier than `before`, because every query reads all of
-    /// them.
+    /// Deletes the heartbeat files of runs that ended earlier than `before`. This keeps
+    /// `run_history` and `is_running` fast, because they read every heartbeat file.
     pub fn prune_runs(&self, before: MonoTime) {
         for path in self.heartbeat_files() {
             let span = fs::read_to_string(&path).ok().and_then(|text| parse_heartbeat_span(&text));
@@ -209,7 +210,7 @@ mod tests {
 
     const NANOS_PER_MS: u64 = 1_000_000;
 
-    fn run_ms(from: u64, to: u64) -> WitnessRun {
+    fn run_between_ms(from: u64, to: u64) -> WitnessRun {
         WitnessRun {
             started_at: MonoTime(from * NANOS_PER_MS),
             ended_at: MonoTime(to * NANOS_PER_MS),
@@ -218,10 +219,10 @@ mod tests {
 
     #[test]
     fn overlap_counts_only_time_when_both_ran() {
-        let a = [run_ms(0, 10), run_ms(30, 40)];
-        assert_eq!(total_overlap(&a, &[run_ms(10, 30)]), Duration::ZERO);
-        assert_eq!(total_overlap(&a, &[run_ms(8, 33)]), Duration::from_millis(5));
-        assert_eq!(total_overlap(&a, &[run_ms(0, 100)]), Duration::from_millis(20));
+        let a = [run_between_ms(0, 10), run_between_ms(30, 40)];
+        assert_eq!(total_overlap(&a, &[run_between_ms(10, 30)]), Duration::ZERO);
+        assert_eq!(total_overlap(&a, &[run_between_ms(8, 33)]), Duration::from_millis(5));
+        assert_eq!(total_overlap(&a, &[run_between_ms(0, 100)]), Duration::from_millis(20));
         assert_eq!(total_overlap(&a, &[]), Duration::ZERO);
     }
 
@@ -232,7 +233,7 @@ mod tests {
             (MonoTime(50 * NANOS_PER_MS), MonoTime(60 * NANOS_PER_MS)),
         ];
         let runs = runs_from_heartbeats(&heartbeats, &[MonoTime(12 * NANOS_PER_MS)]);
-        assert_eq!(runs, [run_ms(0, 12), run_ms(50, 64)]);
+        assert_eq!(runs, [run_between_ms(0, 12), run_between_ms(50, 64)]);
     }
 
     #[test]
@@ -244,7 +245,7 @@ mod tests {
             fs::write(path, format!("{} {}\n", from * NANOS_PER_MS, to * NANOS_PER_MS)).unwrap();
         }
         witness.prune_runs(MonoTime(30 * NANOS_PER_MS));
-        assert_eq!(witness.run_history(), [run_ms(30, 44)]);
+        assert_eq!(witness.run_history(), [run_between_ms(30, 44)]);
     }
 
     #[test]

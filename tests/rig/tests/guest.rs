@@ -4,14 +4,14 @@ use std::net::UdpSocket;
 use std::time::Duration;
 
 use tierce_rig::MonoTime;
-use tierce_rig::guest::{ExitCause, GuestBuilder, Image, Lan, Watchdog, may_run};
+use tierce_rig::guest::{ExitCause, GuestBuilder, Image, Lan, Watchdog, can_run_guests};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 #[test]
 #[ignore = "by hand: tests/run guests"]
 fn guest_shares_disk_and_network_with_host_and_panics_on_nmi() {
-    if !may_run() {
+    if !can_run_guests() {
         return;
     }
     let (dir, lan) = (tierce_rig::create_temp_dir("disk").unwrap(), Lan::new().unwrap());
@@ -41,7 +41,7 @@ fn guest_shares_disk_and_network_with_host_and_panics_on_nmi() {
 #[test]
 #[ignore = "by hand: tests/run guests"]
 fn guest_reports_watchdog_reset_and_power_off_exits() {
-    if !may_run() {
+    if !can_run_guests() {
         return;
     }
     let starve_watchdog = "watchdog -T 1 -t 60 /dev/watchdog";

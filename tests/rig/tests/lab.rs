@@ -9,7 +9,7 @@ use tierce_rig::{MonoTime, Programs};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Records a skip if root or a program is missing.
+/// Returns false, and records the test as skipped, without root privileges or a required program.
 fn has_prerequisites() -> bool {
     tierce_tests::skip::has_root_and_programs(&[
         "/usr/lib/frr/bgpd",
@@ -78,7 +78,7 @@ fn lab_survives_move_cut_and_power_off_and_cleans_up() {
     let stdout = lab.machine("client").unwrap().run(dig).unwrap().stdout;
     assert_eq!(String::from_utf8_lossy(&stdout).trim(), "192.0.2.10");
 
-    // A voter that was cut off may vote again when its promise has run out.
+    // Give rome time to recover from the cut, because the next takeover needs its vote.
     std::thread::sleep(Duration::from_secs(3));
     let from = MonoTime::now();
     apply_fault(&mut lab, FaultKind::PowerOff, "paris");

@@ -15,7 +15,7 @@ use tierce_tests::wait::wait_for;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Records a skip if root or the TUN device is missing.
+/// Returns false, and records the test as skipped, without root privileges or the TUN device.
 pub(crate) fn has_prerequisites() -> bool {
     let tun = "/dev/net/tun";
     has_root() && require(std::path::Path::new(tun).exists(), tun, "load the kernel module tun")
@@ -88,7 +88,8 @@ fn switch_applies_cut_loss_duplication_reorder_and_drop_rules() {
     let before = net.switch().traffic(0, 1);
     set(LinkRule { loss: 0.3, ..LinkRule::default() });
     let send_batch = |n: u32| {
-        send_numbers(&a, 1, n * 100..n * 100 + 100); // a socket buffers about 200 datagrams
+        // Send in batches of 100, because a socket buffers only about 200 datagrams.
+        send_numbers(&a, 1, n * 100..n * 100 + 100);
         receive_numbers(&b).len()
     };
     let arrived: usize = (0..10).map(send_batch).sum();
@@ -201,10 +202,10 @@ fn witness_records_end_time_after_stop_and_power_off() {
     std::thread::sleep(Duration::from_millis(50));
     let powered_off_at = MonoTime::now();
     machine.power_off();
-    let lives = witness.run_history();
-    assert_eq!(lives.len(), 2, "{lives:?}");
-    assert!(started_at < lives[0].started_at && lives[0].ended_at < stopped, "{lives:?}");
-    let error_ms = lives[1].ended_at.ms_since(powered_off_at);
+    let runs = witness.run_history();
+    assert_eq!(runs.len(), 2, "{runs:?}");
+    assert!(started_at < runs[0].started_at && runs[0].ended_at < stopped, "{runs:?}");
+    let error_ms = runs[1].ended_at.ms_since(powered_off_at);
     assert!(
         (-50.0..50.0).contains(&error_ms),
         "killed at {powered_off_at}, said to have lived {error_ms} ms more"
@@ -286,7 +287,7 @@ fn isolated_holder_is_taken_over_without_overlap() {
         cluster.witness_runs("web")
     );
     assert!(
-        cluster.witness_runs("web").iter().all(|lives| !lives.is_empty()),
+        cluster.witness_runs("web").iter().all(|runs| !runs.is_empty()),
         "it ran at both sites"
     );
 }
@@ -303,7 +304,7 @@ fn member_rejoins_after_switching_builds() {
     let mut cluster =
         TwoSiteRig::start(TwoSiteOptions { builds, ..TwoSiteOptions::one_ticket("web", 8) })
             .unwrap();
-    // Two connections, each logged at both ends.
+    // Wait for four log entries: at least two connections, each logged at both ends.
     let is_connected =
         || cluster.wire_version_counts().get("tierce/1").is_some_and(|n| *n >= 4).then_some(());
     poll_until(TIMEOUT, is_connected)

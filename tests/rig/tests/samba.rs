@@ -27,7 +27,8 @@ fn frozen_stock_ctdb_causes_duplicate_address_and_stale_write() {
     let file = first.open_exclusive("file").unwrap();
     first.write(&file, b"early").unwrap();
     assert_eq!(second.open_exclusive("file").unwrap_err().kind(), ErrorKind::ResourceBusy);
-    // Two seconds after the first write, smbd asks CTDB once more, to record the time.
+    // Two seconds after the first write, smbd contacts CTDB to record the write time. Let that
+    // happen now, because smbd would block on it once ctdbd is frozen.
     std::thread::sleep(Duration::from_secs(3));
     first.write(&file, b"again").unwrap();
     let mut pinger = AddressPinger::new(samba.file_servers(), NODES_PER_SITE).unwrap();

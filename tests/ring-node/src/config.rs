@@ -15,7 +15,7 @@ use crate::BoxError;
 pub(crate) struct NodeConfig {
     #[serde(rename = "node")]
     node_id: u32,
-    /// Persists the ring's sequence number across restarts.
+    /// The directory in which the node keeps the ring's sequence number across restarts.
     #[serde(rename = "folder")]
     state_dir: PathBuf,
     #[serde(rename = "control")]
@@ -32,7 +32,7 @@ pub(crate) struct NodeConfig {
     two_node: bool,
     #[serde(default)]
     wait_for_all: bool,
-    /// The node with the lowest number breaks ties.
+    /// If true, the half that contains the lowest node ID keeps quorum in an even split.
     #[serde(default)]
     tie_breaker: bool,
     nodes: Vec<NodeEntry>,

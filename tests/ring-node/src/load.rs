@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use crate::{BoxError, Node};
 
-/// Only exceeded if the ring has broken down.
+/// How long a node waits for the delivery of its own messages. Only a broken ring takes this long.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_SAMPLES: usize = 1_000_000;
 

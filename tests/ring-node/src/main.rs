@@ -5,8 +5,8 @@
 //! tierce-ring-node ask SOCKET WORDS...    query a running node; "help" lists the requests
 //! ```
 //!
-//! Lines are `word key=value ...`; `t` is CLOCK_MONOTONIC in nanoseconds, which all network
-//! namespaces of a machine share.
+//! Output lines have the form `EVENT key=value ...`. The key `t` is CLOCK_MONOTONIC in nanoseconds,
+//! so times from different network namespaces of one host are comparable.
 
 #![forbid(unsafe_code)]
 

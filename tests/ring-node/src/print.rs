@@ -69,7 +69,7 @@ pub(crate) fn format_status(status: &Status) -> String {
                 out,
                 "path={n} to={} condition={:?} in-use={} round-trip-us={trip} datagram={}",
                 path.remote,
-                path.condition,
+                path.health,
                 u8::from(path.in_use),
                 path.max_datagram_bytes
             );

@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    /// A server without authentication serves only its own host.
+    /// A server without authentication may only listen on a loopback address.
     #[error("{0} is not a loopback address; the server was not started; use 127.0.0.1")]
     NotLoopback(IpAddr),
     #[error("cannot listen on {0} ({1}); the server was not started; choose another port")]

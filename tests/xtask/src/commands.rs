@@ -125,8 +125,9 @@ fn exec_with_args(cx: &PartContext<'_>, program: &str) -> Result<()> {
     cx.exec(cx.release_command(program).args(&cx.settings.args))
 }
 
-/// Fetches the guests' kernel, and returns the command for their tests in nextest's `filterset`.
-/// They run one at a time, because they check timing, and print what they measure.
+/// Fetches the kernel for the QEMU guests, and returns a command that runs the guest tests matching
+/// the nextest expression `filterset`. The tests run one at a time, because they check timing.
+/// Their output is not captured, so that their measurements are shown.
 pub(crate) fn guest_tests_command(cx: &PartContext<'_>, filterset: &str) -> Result<Command> {
     cx.run(parse_command("tests/guest.sh").arg(cx.target_path("peers/guest")))?;
     let mut tests =
@@ -170,7 +171,8 @@ fn run_miri(cx: &PartContext<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Leaves out the digests, because the model has its own test for them.
+/// Mutates the promise, quorum and ledger code. The ledger's `digest` module is left out, because
+/// the model checker has its own test for it.
 fn run_cargo_mutants(cx: &PartContext<'_>) -> Result<()> {
     install_cargo_tool(cx, "mutants")?;
     let src = "arbitrator/ticket/src";

@@ -21,9 +21,10 @@ pub(crate) struct RunSettings {
     /// Turns missing privileges or programs into failures instead of skips.
     pub(crate) is_strict: bool,
     pub(crate) is_root: bool,
-    /// The arguments of a command. Empty in all other runs.
+    /// The arguments that follow a command, as in `tests/run sim --seed 1`. Empty if the command
+    /// line names no command.
     pub(crate) args: Vec<String>,
-    /// The seed of a long run.
+    /// The seed for the randomized tests of `tests/run long`. Zero in all other runs.
     pub(crate) seed: u32,
     pub(crate) interrupt: InterruptFlag,
 }
@@ -58,14 +59,16 @@ pub(crate) enum Lane {
     Idle,
 }
 
-/// One execution of a part.
+/// The state of one running `Part`. Commands started through it get the part's log, priority and
+/// deadline.
 pub(crate) struct PartContext<'a> {
     pub(crate) settings: &'a RunSettings,
     pub(crate) part_name: &'static str,
     pub(crate) outcome: RefCell<PartOutcome>,
     lane: Lane,
     deadline: Option<Instant>,
-    /// Children write to the file directly. With a pipe, a stray daemon could block the run.
+    /// Children write directly to this file. With a pipe, a leftover daemon could keep the pipe
+    /// open and block the run.
     log: File,
     log_reader: File,
 }
@@ -97,7 +100,7 @@ impl<'a> PartContext<'a> {
         self.settings.target_dir.join(path)
     }
 
-    /// Returns the path of a file beside this part's log.
+    /// Returns `<log_dir>/<part_name>.<extension>`.
     pub(crate) fn part_file(&self, extension: &str) -> PathBuf {
         self.settings.part_file(self.part_name, extension)
     }
@@ -142,7 +145,7 @@ impl<'a> PartContext<'a> {
         Ok(())
     }
 
-    /// Like `skip`, for something that a strict run may lack too.
+    /// Like `skip`, but does not fail even in a strict run.
     pub(crate) fn skip_optional(&self, missing: &str, remedy: &str) {
         self.outcome.borrow_mut().skips.push(Skip::new(self.part_name, missing, remedy));
     }
@@ -184,8 +187,8 @@ impl<'a> PartContext<'a> {
         Ok(())
     }
 
-    /// Only acts in the foreground lane. Write errors are ignored, so that a closed terminal fails
-    /// no test.
+    /// Copies the unread end of the log to `output`, but only in the foreground lane. Write errors
+    /// are ignored, so that a closed terminal does not fail a test.
     fn echo_new_output(&self, mut output: impl io::Write) {
         let mut bytes = Vec::new();
         if self.lane == Lane::Foreground && (&self.log_reader).read_to_end(&mut bytes).is_ok() {

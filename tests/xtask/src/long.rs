@@ -1,4 +1,5 @@
-//! The long run. It records which of its pieces have passed, so that it can be resumed.
+//! Implements `tests/run long`, a list of slow test jobs called pieces. Each pass is recorded, so
+//! that an interrupted run can resume.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -20,7 +21,7 @@ use crate::{commands, nextest};
 pub(crate) struct LongRunOptions {
     /// Runs only these pieces, even if they have passed.
     pieces: Vec<String>,
-    /// The seed of the random pieces. Defaults to a hash of the source code.
+    /// The seed for the randomized tests. Defaults to a hash of the source code.
     #[arg(long)]
     seed: Option<u32>,
     /// Shows which pieces have passed, and runs nothing.
@@ -29,19 +30,23 @@ pub(crate) struct LongRunOptions {
 }
 
 pub(crate) const LONG_RUN_PIECES: &[Part] = &[
-    root_piece("long-day", "plays ordinary events in a random order", |cx| {
+    piece_requiring_root("long-day", "plays ordinary events in a random order", |cx| {
         parts::run_machine_tests(cx, &["day", "--seed", &cx.settings.seed.to_string()])
     })
     .with_prerequisites(MACHINE_PREREQUISITES),
-    root_piece("kinds-faults", "tests each kind of service under each fault", |cx| {
+    piece_requiring_root("kinds-faults", "tests each kind of service under each fault", |cx| {
         parts::run_machine_tests(cx, &["pages", "kinds-faults"])
     })
     .with_prerequisites(MACHINE_PREREQUISITES),
-    root_piece("unit-lifecycle", "tests units during upgrades, slow jobs and shutdowns", |cx| {
-        parts::run_machine_tests(cx, &["pages", "unit-lifecycle", "unit-nodes", "unit-standby"])
-    })
+    piece_requiring_root(
+        "unit-lifecycle",
+        "tests units during upgrades, slow jobs and shutdowns",
+        |cx| {
+            parts::run_machine_tests(cx, &["pages", "unit-lifecycle", "unit-nodes", "unit-standby"])
+        },
+    )
     .with_prerequisites(MACHINE_PREREQUISITES),
-    root_piece(
+    piece_requiring_root(
         "kinds-clusters",
         "moves and cuts each kind at sites of nodes and of Pacemaker",
         |cx| {
@@ -56,7 +61,7 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
     )
     .with_prerequisites(&[&INSTALL_PACKAGES, &BUILD_DEB]),
     guest_scenario_piece("unit-sessions", "tests units that leave a login session"),
-    root_piece("store", "freezes Tierce beside a database under systemd", |cx| {
+    piece_requiring_root("store", "freezes Tierce beside a database under systemd", |cx| {
         parts::run_machine_tests(cx, &["pages", "store", "node-muting"])
     })
     .with_prerequisites(MACHINE_PREREQUISITES),
@@ -75,19 +80,19 @@ pub(crate) const LONG_RUN_PIECES: &[Part] = &[
         let mut tests = nextest::prebuilt_command(cx, "--profile ci --run-ignored only");
         nextest::run(cx, tests.args(["-E", "test(/^data::|_site_pair_survives/)"]), &[])
     }),
-    root_piece("rig-faults", "injects random faults", |cx| {
+    piece_requiring_root("rig-faults", "injects random faults", |cx| {
         run_with_seed(cx, "tierce-nemesis --minutes 30 --fired 5 --seed")
     }),
-    root_piece("rig-pairs", "injects all pairs of faults", |cx| {
+    piece_requiring_root("rig-pairs", "injects all pairs of faults", |cx| {
         run_with_seed(cx, "tierce-nemesis --minutes 30 --pairs --seed")
     }),
-    root_piece("rig-sites", "injects faults into sites of three nodes", |cx| {
+    piece_requiring_root("rig-sites", "injects faults into sites of three nodes", |cx| {
         run_with_seed(cx, "tierce-nemesis --minutes 20 --sites --database --seed")
     }),
-    root_piece("devices-all", "runs each fence agent against each fault", |cx| {
+    piece_requiring_root("devices-all", "runs each fence agent against each fault", |cx| {
         cx.run_programs(&["tierce-devices"])
     }),
-    root_piece("devices-random", "runs fence agents against random faults", |cx| {
+    piece_requiring_root("devices-random", "runs fence agents against random faults", |cx| {
         run_with_seed(cx, "tierce-devices random --count 1000 --from")
     }),
     time_limited_piece("plans", "compares more plans with Pacemaker's", |cx| {
@@ -123,7 +128,11 @@ const fn time_limited_piece(
         .with_time_limit(Duration::from_mins(40))
 }
 
-const fn root_piece(name: &'static str, description: &'static str, action: PartAction) -> Part {
+const fn piece_requiring_root(
+    name: &'static str,
+    description: &'static str,
+    action: PartAction,
+) -> Part {
     time_limited_piece(name, description, action)
         .with_prerequisites(PROGRAM_PREREQUISITES)
         .requiring_root()
@@ -134,12 +143,12 @@ const fn rust_test_piece(
     description: &'static str,
     action: PartAction,
 ) -> Part {
-    root_piece(name, description, action).with_prerequisites(TEST_PREREQUISITES)
+    piece_requiring_root(name, description, action).with_prerequisites(TEST_PREREQUISITES)
 }
 
-/// Follows the scenario `name`, in which one site is a guest.
+/// A piece that runs the `tierce-machines` scenario `name`, in which one site is a QEMU guest.
 const fn guest_scenario_piece(name: &'static str, description: &'static str) -> Part {
-    root_piece(name, description, |cx| {
+    piece_requiring_root(name, description, |cx| {
         let image = "machines/guest-image";
         let dirs = [cx.target_path(image), cx.target_path("peers/guest")];
         cx.run(parse_command("tests/machines/guest-image.sh").args(dirs))?;
@@ -180,7 +189,8 @@ pub(crate) fn run(mut settings: RunSettings, options: &LongRunOptions) -> Result
         return Ok(ExitCode::SUCCESS);
     }
     let find = |name: &String| {
-        // The summary suggests failed prerequisites too.
+        // Also accept ordinary parts, because the rerun command that the summary prints can name a
+        // failed prerequisite.
         let piece = LONG_RUN_PIECES.iter().chain(parts::all()).find(|piece| piece.name == name);
         piece.with_context(|| format!("there is no piece {name}; next: tests/run long --help"))
     };
@@ -196,7 +206,8 @@ pub(crate) fn run(mut settings: RunSettings, options: &LongRunOptions) -> Result
     Ok(runner.finish(&format!("tests/run long --seed {seed}")))
 }
 
-/// Covers the commit and the changes to tracked files, so that an old pass never counts.
+/// Hashes the current commit and the uncommitted changes to tracked files. Passes are recorded per
+/// digest, so a pass of different source code does not count.
 fn source_digest() -> Option<u32> {
     let mut hasher = DefaultHasher::new();
     stdout_if_success(&mut parse_command("git rev-parse HEAD"))?.hash(&mut hasher);

@@ -20,8 +20,9 @@ pub(crate) fn build_test_binaries(cx: &PartContext<'_>) -> Result<()> {
     Ok(fs::write(cx.target_path(BINARY_LIST_FILE), list)?)
 }
 
-/// The command builds nothing, so it does not wait for cargo's lock, which a lint at idle priority
-/// can hold for many minutes.
+/// Returns a `cargo nextest run` command for the binaries from `build_test_binaries`. It builds
+/// nothing, so it does not wait for cargo's lock, which a lint at idle priority can hold for many
+/// minutes.
 pub(crate) fn prebuilt_command(cx: &PartContext<'_>, options: &str) -> Command {
     let mut nextest = parse_command(&format!("cargo nextest run {options} --binaries-metadata"));
     nextest.arg(cx.target_path(BINARY_LIST_FILE));

@@ -32,8 +32,9 @@ pub(crate) const DEFAULT_STAGES: &[Stage<'_>] = &[
         ),
     ],
     &[
-        // These parts have timeouts, and most of them wait for real processes. `unit` is last,
-        // because it alone needs the test programs.
+        // These parts get normal priority, because they have timeouts and mostly wait for real
+        // processes. `RUST_TESTS` is last, because it needs the test binaries that the idle lane
+        // builds meanwhile.
         (
             Lane::Foreground,
             &[
@@ -77,7 +78,8 @@ const SHELLCHECK: Part = Part::new("shellcheck", "lints the scripts", run_shellc
 const CARGO_DENY: Part =
     Part::new("deny", "checks for security advisories (optional)", run_cargo_deny);
 const CLIPPY: Part = Part::new("clippy", "lints the Rust code", |cx| {
-    // The release profile has the build scripts and macros already.
+    // Lint in the release profile, to reuse the build scripts and proc macros that the release
+    // build has compiled.
     cx.run(cargo_release_command("clippy").args([
         "--all-targets",
         "--keep-going",
@@ -133,7 +135,7 @@ const FENCE_DEVICE_TESTS: Part =
         cx.run_programs(&[
             "tierce-devices --quick --jobs 12",
             "tierce-devices history",
-            // One device for each way in which the recorder listens.
+            // Record one device for each kind of listener that the recorder has.
             "tierce-devices record apc-aos2 apc-masterswitch hp-ilo2 ipmi koukaam-netio redfish \
          vmware-vcenter",
         ])
@@ -190,8 +192,9 @@ fn run_shellcheck(cx: &PartContext<'_>) -> Result<()> {
     cx.run(parse_command("shellcheck -x").args(scripts.split_terminator('\0')))
 }
 
-/// tests/tests/supply_chain.rs checks licences, sources and banned crates. Advisories need a tool
-/// and a database that not every machine can have.
+/// Checks only security advisories, because tests/tests/supply_chain.rs checks licences, sources
+/// and banned crates. Even a strict run may skip this part, because not every machine can have
+/// cargo-deny and its database.
 fn run_cargo_deny(cx: &PartContext<'_>) -> Result<()> {
     let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
     let home = home.or_else(|| Some(std::env::home_dir()?.join(".cargo"))).unwrap_or_default();
@@ -260,8 +263,8 @@ pub(crate) fn run_demo(cx: &PartContext<'_>, start: &mut Command) -> Result<()> 
     Ok(())
 }
 
-/// Fetches the reference Pacemaker first. The installed version is unsuitable: see
-/// docs/decisions/0009-the-schedulers-peer.md.
+/// Fetches Pacemaker 3.0, and returns a command that compares plans with its `crm_simulate`.
+/// docs/decisions/0009-the-schedulers-peer.md explains why the installed Pacemaker is unsuitable.
 pub(crate) fn conformance_command(cx: &PartContext<'_>) -> Result<Command> {
     let peer = cx.target_path("peers/pacemaker-3.0");
     cx.run(parse_command("tests/conformance/peer.sh").arg(&peer))?;

@@ -14,9 +14,12 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Time between SIGTERM and SIGKILL. nextest gives its own children ten seconds.
+/// Time between SIGTERM and SIGKILL. It exceeds the ten seconds that nextest gives its own children
+/// to stop.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(15);
-/// Linux may share the processors among sessions first, so the session gets a low weight too.
+/// Runs its arguments at the lowest priority. With autogrouping, Linux divides the CPU among
+/// sessions before it considers a process's nice value, so the script also lowers the session's
+/// weight.
 const IDLE_PRIORITY_SCRIPT: &str = r#"{ echo 19 >/proc/self/autogroup; } 2>/dev/null
 chrt --idle --pid 0 $$ 2>/dev/null
 exec nice -n 19 "$@""#;
@@ -46,7 +49,8 @@ pub(crate) struct InterruptFlag(Arc<AtomicUsize>);
 
 impl InterruptFlag {
     pub(crate) fn install_handlers(&self) -> io::Result<()> {
-        // A handler would undo `nohup`, which also takes standard error off the terminal.
+        // Handle SIGHUP only if stderr is a terminal. `nohup` redirects stderr and ignores SIGHUP,
+        // and a handler would make the signal end the run after all.
         let hangup = io::stderr().is_terminal().then_some(libc::SIGHUP);
         for signal in [libc::SIGINT, libc::SIGTERM].into_iter().chain(hangup) {
             signal_hook::flag::register_usize(signal, Arc::clone(&self.0), signal as usize)?;
@@ -110,7 +114,8 @@ impl Drop for SessionChild {
         if self.is_reaped {
             return;
         }
-        // A child that has only just started has no group yet.
+        // Fall back to signalling the process, because it has no group of its own until `setsid`
+        // has run.
         let _ = killpg(self.pid, Signal::SIGTERM).or_else(|_| kill(self.pid, Signal::SIGTERM));
         let deadline = Instant::now() + STOP_GRACE_PERIOD;
         while Instant::now() < deadline {

@@ -34,7 +34,8 @@ pub(crate) fn skips_in_output(part: &str, log: &str) -> impl Iterator<Item = Ski
     reasons.map(move |reason| Skip::new(part, reason, "see the part's log"))
 }
 
-/// Selects the first errors of a log and its last lines. Readers of CI often see only the summary.
+/// Selects the first errors of a log and its last lines. The summary includes them, because readers
+/// of a CI run often do not see the logs.
 pub(crate) fn failure_excerpt(log: &str) -> Vec<String> {
     let lines: Vec<_> = log.lines().collect();
     let is_error = |line: &str| {
@@ -58,7 +59,8 @@ pub(crate) type TestResults = BTreeMap<String, bool>;
 pub(crate) struct PartOutcome {
     pub(crate) error: Option<String>,
     pub(crate) log_excerpt: Vec<String>,
-    /// nextest's view, in which a test that skips itself has passed.
+    /// The results as nextest reports them. A test that skipped itself appears as passed here, and
+    /// is also listed in `skips`.
     pub(crate) tests: TestResults,
     pub(crate) skips: Vec<Skip>,
     pub(crate) wall_time: Duration,

@@ -59,7 +59,8 @@ pub(crate) fn format_part_list<'a>(parts: impl Iterator<Item = &'a Part>) -> Str
 /// Lanes that run at the same time. The parts of a lane run one after the other.
 pub(crate) type Stage<'a> = &'a [(Lane, &'a [&'a Part])];
 
-/// Empty while its part runs. A second lane that needs the part blocks on it.
+/// Holds a part's outcome, and is empty while the part runs. Another lane that needs the same part
+/// blocks until the slot is filled.
 type OutcomeSlot = Arc<OnceLock<PartOutcome>>;
 
 pub(crate) struct Runner {

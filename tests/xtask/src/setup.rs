@@ -12,7 +12,8 @@ use crate::nextest;
 use crate::process::{is_installed, parse_command, stdout_if_success};
 use crate::runner::Part;
 
-/// Only this one program may be built with the mutants.
+/// Restricts the `mutants` feature, which injects bugs, to `tierce-mutants`. No other program may
+/// be built with it.
 pub(crate) const MUTANTS_CARGO_ARGS: [&str; 2] =
     ["--bin=tierce-mutants", "--features=tierce-mutants/mutants"];
 /// Relative to cargo's target directory.
@@ -49,8 +50,8 @@ pub(crate) const BUILD_DEB: Part = Part::new("deb", "builds the Debian package",
     .with_prerequisites(&[&INSTALL_PACKAGES, &BUILD_PROGRAMS])
     .requiring_root();
 
-/// Returns a cargo command for the release build of the whole workspace. A single package would
-/// get its dependencies with other features, and cargo would build them once more.
+/// Returns a cargo command for the release build of the whole workspace. Selecting a single package
+/// would enable different features in its dependencies, and cargo would compile them again.
 pub(crate) fn cargo_release_command(subcommand: &str) -> Command {
     parse_command(&format!("cargo {subcommand} --release --workspace --locked --quiet"))
 }
@@ -67,7 +68,8 @@ pub(crate) fn run_packaging_script(cx: &PartContext<'_>, script: &mut Command) -
     cx.capture_stdout(script.env("BINARIES", cx.target_path("release")))
 }
 
-/// Calls `action` with the paths of the main package and of `tierce-lab`, or skips the part.
+/// Calls `action` with the paths of the main Debian package and of the `tierce-lab` package. Skips
+/// the part on a machine without dpkg.
 pub(crate) fn with_deb_paths(
     cx: &PartContext<'_>,
     action: impl FnOnce([&str; 2]) -> Result<()>,
@@ -106,8 +108,9 @@ fn install_packages(cx: &PartContext<'_>) -> Result<()> {
         if !cx.settings.is_root {
             return cx.skip("root", &format!("apt-get install {}", missing.join(" ")));
         }
-        let _policy = ServicePolicy::forbid_starts()?;
-        // An unreachable source matters only if the installation needs it.
+        let _policy = ServiceStartBlocker::forbid_starts()?;
+        // Ignore a failed update. If an unreachable package source matters, the installation fails
+        // too.
         let _ = cx.run(&mut parse_command("apt-get update -qq"));
         let mut install = parse_command("apt-get install -y -qq --no-install-recommends");
         cx.capture_stdout(install.args(missing).env("DEBIAN_FRONTEND", "noninteractive")).map(drop)
@@ -121,13 +124,15 @@ fn missing_packages<'a>(list: &'a str, statuses: &str) -> Vec<&'a str> {
     wanted.filter(|name| !name.is_empty() && !installed.contains(name)).collect()
 }
 
-/// Keeps new packages from starting their services, because the tests start their own.
-struct ServicePolicy;
+/// While this value exists, a `policy-rc.d` script keeps newly installed packages from starting
+/// their services. The tests start their own instances.
+struct ServiceStartBlocker;
 
-impl ServicePolicy {
+impl ServiceStartBlocker {
     const PATH: &str = "/usr/sbin/policy-rc.d";
 
-    /// Returns `None` if the machine has a policy of its own.
+    /// Installs the script. Returns `None` and changes nothing if the machine already has a
+    /// `policy-rc.d`.
     fn forbid_starts() -> io::Result<Option<Self>> {
         match File::options().write(true).create_new(true).mode(0o755).open(Self::PATH) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(None),
@@ -136,7 +141,7 @@ impl ServicePolicy {
     }
 }
 
-impl Drop for ServicePolicy {
+impl Drop for ServiceStartBlocker {
     fn drop(&mut self) {
         let _ = fs::remove_file(Self::PATH);
     }

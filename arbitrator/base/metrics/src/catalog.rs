@@ -4,13 +4,17 @@
 
 use crate::{Metric, MetricKind};
 
-/// Declares metrics, and the list of them.
+/// Declares a `static` for each metric, and `ALL`, which lists them.
 macro_rules! metrics {
     ($($name:ident = $kind:ident $text:literal [$($label:literal),*] $help:literal;)*) => {
         $(
             #[doc = $help]
-            pub static $name: Metric =
-                Metric { name: $text, kind: MetricKind::$kind, labels: &[$($label),*], help: $help };
+            pub static $name: Metric = Metric {
+                name: $text,
+                kind: MetricKind::$kind,
+                labels: &[$($label),*],
+                help: $help,
+            };
         )*
         /// In declaration order.
         pub static ALL: &[&Metric] = &[$(&$name),*];

@@ -1,5 +1,5 @@
 //! Checks that the documentation page, the alert rules and the dashboard match the list of metrics.
-#![allow(clippy::unwrap_used)] // helpers of tests, too
+#![allow(clippy::unwrap_used)] // clippy exempts tests, but not their helpers
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

@@ -2,13 +2,16 @@
 
 use std::fmt::{self, Display};
 
-/// A ticket's name in a command. A member's typed name does not fit here.
+/// A value that may be used as a ticket's name in a command. `MemberName` does not implement it, so
+/// swapped arguments fail to compile.
 pub trait TicketArg: Display {}
 
-/// A member's name in a command. A ticket's typed name does not fit here.
+/// A value that may be used as a member's name in a command. `TicketName` does not implement it, so
+/// swapped arguments fail to compile.
 pub trait MemberArg: Display {}
 
-// Views hold names as text, and a message may show a placeholder such as `SITE`.
+// Plain strings are accepted too, because the API's views hold names as text, and a message may
+// show a placeholder such as `SITE`.
 impl TicketArg for str {}
 impl TicketArg for String {}
 impl<T: TicketArg + ?Sized> TicketArg for &T {}

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::Remedy;
 
-/// An error in parts. It displays as one line for a log: `cause; effect; remedy`.
+/// An error, split into its cause, effect and remedy. `Display` joins them into one line for a log:
+/// `cause; effect; remedy`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[must_use]
 pub struct Diagnosis {
@@ -18,7 +19,7 @@ pub struct Diagnosis {
     pub remedy: Option<Remedy>,
 }
 
-/// An error that the command line shows in parts.
+/// An error whose cause, effect and remedy the command line can show separately.
 ///
 /// Derive its `Display` with `#[error("{}", self.diagnose())]`, so that each text exists once.
 pub trait Diagnose {

@@ -49,14 +49,16 @@ pub const fn names_command(text: &str) -> bool {
         match bytes {
             [] => return false,
             [b't', b'i', b'e', b'r', b'c', b'e', b' ', ..] => return true,
-            // The provider in `ocf:tierce` and the directory `/run/tierce` have the same name.
+            // Skip a `t` after `:` or `/`, so that `ocf:tierce` and `/run/tierce` are not taken for
+            // commands.
             [b':' | b'/', b't', rest @ ..] | [_, rest @ ..] => bytes = rest,
         }
     }
 }
 
 impl Remedy {
-    /// Only [`remedy!`] calls this.
+    /// Use [`remedy!`] instead, which checks the text. This is public only because that macro
+    /// expands in other crates.
     #[doc(hidden)]
     pub fn from_checked_text(text: String) -> Self {
         Self(text)

@@ -1,4 +1,4 @@
-//! The client for programs without a runtime.
+//! A blocking client, for programs without an async runtime.
 
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Write as _};
 use std::ops::ControlFlow;
@@ -11,9 +11,10 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use tierce_rpc_protocol::Call;
 
 use crate::client::{CallError, decode_reply};
-use crate::frame::{Decoder, Frame, FrameError};
+use crate::frame::{Frame, FrameError, LineDecoder};
 
-/// The kernel counts in microseconds, and takes zero to mean forever.
+/// A shorter timeout is raised to this, because the kernel counts socket timeouts in microseconds
+/// and takes zero to mean "wait forever".
 const MIN_SOCKET_TIMEOUT: Duration = Duration::from_micros(1);
 
 /// Makes one call on a new connection, and gives up after `timeout`.
@@ -34,7 +35,7 @@ pub fn call<C: Call>(
 #[derive(Debug)]
 pub struct Client {
     stream: BufReader<UnixStream>,
-    decoder: Decoder,
+    decoder: LineDecoder,
 }
 
 impl Client {
@@ -46,11 +47,12 @@ impl Client {
     /// expires.
     pub fn connect(path: &Path, timeout: Duration) -> io::Result<Self> {
         let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
-        // On Linux this bounds connecting too: a daemon may be frozen with a full backlog.
+        // On Linux, the write timeout also limits `connect`, which blocks if the daemon is frozen
+        // and its backlog is full.
         socket.set_write_timeout(Some(timeout.max(MIN_SOCKET_TIMEOUT)))?;
         socket.connect(&SockAddr::unix(path)?)?;
         let stream = BufReader::new(UnixStream::from(OwnedFd::from(socket)));
-        Ok(Self { stream, decoder: Decoder::default() })
+        Ok(Self { stream, decoder: LineDecoder::default() })
     }
 
     /// Waits up to `timeout` for the response, and skips progress reports. Drop the client after a

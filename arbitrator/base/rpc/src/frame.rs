@@ -59,11 +59,11 @@ impl Frame {
 
 /// Collects the pieces of a line, so that an interrupted read loses nothing.
 #[derive(Debug, Default)]
-pub(crate) struct Decoder {
+pub(crate) struct LineDecoder {
     partial_line: Vec<u8>,
 }
 
-impl Decoder {
+impl LineDecoder {
     /// Returns how many bytes it has consumed, and the frame if they complete one. Empty `input`
     /// means the end of the stream.
     pub(crate) fn feed(
@@ -91,12 +91,12 @@ impl Decoder {
 #[derive(Debug)]
 pub struct FrameReader<R> {
     pub(crate) stream: BufReader<R>,
-    decoder: Decoder,
+    decoder: LineDecoder,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub fn new(stream: R) -> Self {
-        Self { stream: BufReader::new(stream), decoder: Decoder::default() }
+        Self { stream: BufReader::new(stream), decoder: LineDecoder::default() }
     }
 
     /// Waits for a frame of at most `max_bytes`. Cancelling the future loses no bytes.

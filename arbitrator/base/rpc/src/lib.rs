@@ -17,5 +17,5 @@ mod tests;
 
 pub use client::{CallError, Client, call};
 pub use frame::{Frame, FrameError, FrameReader};
-pub use server::{Connection, Limits, Listener, Server};
+pub use server::{Connection, Listener, Server, ServerLimits};
 pub use tierce_rpc_protocol::{Call, Outcome, protocol};

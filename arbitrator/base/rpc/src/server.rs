@@ -20,19 +20,21 @@ use tokio::time::{sleep, timeout};
 
 use crate::frame::{Frame, FrameError, FrameReader};
 
-/// A failed `accept` would spin without a pause, for example when no descriptor is left.
+/// The pause after a failed `accept`. Without it, the loop would spin while the process has no free
+/// file descriptor.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Progress reports that may wait for a slow client.
+/// The number of progress reports that are buffered for a slow client before the handler has to
+/// wait.
 const PROGRESS_QUEUE_LEN: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct ServerLimits {
     /// The number of connections that are served at once.
     pub max_connections: usize,
     /// The size of the longest request, including its newline.
     pub max_request_bytes: usize,
-    /// The time in which a request must arrive. `InvalidDuration::MAX_DURATION` lets a connection
-    /// idle.
+    /// The time in which a request must arrive. With `Duration::MAX`, a connection may stay idle
+    /// forever.
     pub request_timeout: Duration,
     /// The time in which the client must read a reply.
     pub reply_timeout: Duration,
@@ -74,7 +76,7 @@ impl Listener {
 #[derive(Debug)]
 pub struct Server {
     listener: UnixListener,
-    limits: Limits,
+    limits: ServerLimits,
     connection_slots: Arc<Semaphore>,
     busy_reply: Option<Frame>,
     forbidden_reply: Option<Frame>,
@@ -86,7 +88,7 @@ impl Server {
     /// # Errors
     ///
     /// Fails if the runtime's I/O driver rejects the socket.
-    pub fn new(listener: Listener, limits: Limits) -> io::Result<Self> {
+    pub fn new(listener: Listener, limits: ServerLimits) -> io::Result<Self> {
         Ok(Self {
             listener: UnixListener::from_std(listener.0)?,
             limits,
@@ -101,7 +103,7 @@ impl Server {
     /// # Errors
     ///
     /// Fails if the socket cannot be bound or registered with the runtime.
-    pub fn bind(path: &Path, limits: Limits) -> io::Result<Self> {
+    pub fn bind(path: &Path, limits: ServerLimits) -> io::Result<Self> {
         Self::new(Listener::bind(path)?, limits)
     }
 
@@ -167,7 +169,8 @@ impl Server {
     }
 }
 
-/// A short reply fits into a new socket's buffer, so a refusal needs no task.
+/// Writes `reply` without waiting, and closes the connection. The write does not block, because a
+/// short reply fits into a new socket's buffer.
 fn refuse_client(stream: UnixStream, reply: Option<&Frame>) {
     if let (Some(reply), Ok(mut stream)) = (reply, stream.into_std()) {
         let _ = io::Write::write_all(&mut stream, reply.as_bytes());
@@ -179,7 +182,7 @@ fn refuse_client(stream: UnixStream, reply: Option<&Frame>) {
 pub struct Connection {
     reader: FrameReader<OwnedReadHalf>,
     writer: OwnedWriteHalf,
-    limits: Limits,
+    limits: ServerLimits,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -263,7 +266,8 @@ impl Connection {
         }
     }
 
-    /// Discards input until the client hangs up, or exceeds the size of a request.
+    /// Completes when the client hangs up or has sent another `max_request_bytes`. That input is
+    /// discarded.
     pub async fn closed(&mut self) {
         let mut rest = (&mut self.reader.stream).take(self.limits.max_request_bytes as u64);
         let _ = tokio::io::copy_buf(&mut rest, &mut tokio::io::sink()).await;

@@ -10,11 +10,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use crate::{CallError, Client, FrameError, FrameReader, Limits, Server, blocking, call, protocol};
+use crate::{
+    CallError, Client, FrameError, FrameReader, Server, ServerLimits, blocking, call, protocol,
+};
 
 const SHORT_TIMEOUT: Duration = Duration::from_millis(30);
 const LONG_TIMEOUT: Duration = Duration::from_secs(30);
-const LIMITS: Limits = Limits {
+const LIMITS: ServerLimits = ServerLimits {
     max_connections: 1,
     max_request_bytes: 32,
     request_timeout: LONG_TIMEOUT,
@@ -82,7 +84,8 @@ async fn a_client_beyond_the_limit_waits_or_is_refused() {
 #[tokio::test]
 async fn a_request_is_bounded_in_size_and_time() {
     let (_directory, path) = temp_socket_path();
-    let server = Server::bind(&path, Limits { request_timeout: SHORT_TIMEOUT, ..LIMITS }).unwrap();
+    let server =
+        Server::bind(&path, ServerLimits { request_timeout: SHORT_TIMEOUT, ..LIMITS }).unwrap();
     let receive = async |bytes: &[u8], keep_open: bool| {
         let mut stream = UnixStream::connect(&path).unwrap();
         stream.write_all(bytes).unwrap();

@@ -13,7 +13,8 @@ pub fn boottime() -> Duration {
     try_boottime().expect("Linux has CLOCK_BOOTTIME")
 }
 
-/// Returns [`boottime`], or `None` in place of its panic. The guard must act even without a clock.
+/// Like [`boottime`], but returns `None` instead of panicking. This is for the guard, which must
+/// stop the services even if the clock fails.
 pub fn try_boottime() -> Option<Duration> {
     clock_gettime(ClockId::CLOCK_BOOTTIME).ok().map(Duration::from)
 }

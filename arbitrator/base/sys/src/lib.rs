@@ -1,4 +1,4 @@
-//! The services of the operating system that every driver needs.
+//! Shared wrappers for the kernel's clocks, atomic file writes, child processes and journald.
 //!
 //! Product code uses no other way to read a kernel clock, replace a file or run a program to its
 //! end. `.clippy.toml` lists the calls that this crate replaces.

@@ -1,10 +1,11 @@
 //! Runs a program to its end, in bounded time and memory.
 //!
-//! The runner reads the output all the time, so the program never blocks on a full pipe. After the
-//! exit, it waits only briefly for the end of the output, because a daemon may hold the pipe.
+//! The runner reads the output continuously, so the program never blocks on a full pipe. After the
+//! program exits, the runner waits only briefly for the end of the output, because a daemon that
+//! the program started may keep the pipe open.
 //!
-//! It reaps the program only after the last signal. While the program is a zombie, no other process
-//! can get its id. Dropping the future of a run kills the program.
+//! The runner reaps the program only after it has sent its last signal. Until then the pid cannot
+//! be reused, so no signal hits another process. Dropping the future of a run kills the program.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -50,11 +51,11 @@ pub enum CaptureLimit {
     Tail(usize),
 }
 
-/// The limits of a run. The runner sets all three standard streams of the command.
+/// Runs a program with these limits on time and output. It overrides all three standard streams of
+/// the command.
 #[derive(Clone, Copy)]
-pub struct Runner<'a> {
-    /// The time until the first signal. `InvalidDuration::MAX_DURATION` leaves the limit to the
-    /// caller.
+pub struct ProgramRunner<'a> {
+    /// The time until the first signal. Use `Duration::MAX` if the caller enforces its own limit.
     pub timeout: Duration,
     /// The time between SIGTERM and SIGKILL. With `None`, the first signal is SIGKILL.
     pub term_grace: Option<Duration>,
@@ -73,9 +74,9 @@ pub struct Runner<'a> {
 /// The reason why the runner has signalled a program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Interruption {
-    /// [`Runner::timeout`] has passed.
+    /// [`ProgramRunner::timeout`] has passed.
     TimedOut,
-    /// The future given to [`Runner::run_until`] has completed.
+    /// The future given to [`ProgramRunner::run_until`] has completed.
     Cancelled,
 }
 
@@ -84,7 +85,7 @@ pub enum Termination {
     /// The program ended without a signal from the runner.
     Exited(ExitStatus),
     /// The runner signalled the program. The status is `None` if the program outlasted
-    /// `Runner::kill_wait`, for example because it is stuck in the kernel.
+    /// `ProgramRunner::kill_wait`, for example because it is stuck in the kernel.
     Interrupted(Interruption, Option<ExitStatus>),
 }
 
@@ -105,7 +106,7 @@ impl CapturedOutput {
 
 /// The result of a program that has started.
 #[derive(Debug)]
-pub struct Completion {
+pub struct FinishedProgram {
     pub termination: Termination,
     /// Captured even after an interruption.
     pub stdout: CapturedOutput,
@@ -115,9 +116,10 @@ pub struct Completion {
     pub pipes_still_open: bool,
 }
 
-impl Runner<'_> {
-    /// Kills a new process group after `timeout`. It gives no input, and keeps the first 256 MiB
-    /// of standard output and the last 64 KiB of standard error.
+impl ProgramRunner<'_> {
+    /// Creates a runner that starts the program in a new process group, and kills that group after
+    /// `timeout`. It gives no input, and keeps the first 256 MiB of standard output and the last 64
+    /// KiB of standard error.
     pub fn new(timeout: Duration) -> Self {
         Self {
             timeout,
@@ -131,9 +133,9 @@ impl Runner<'_> {
         }
     }
 
-    /// Like [`Self::new`], but for callers that are themselves ended by a signal to their group:
-    /// commands on a terminal, and agents. The program gets that signal too. The run returns at
-    /// `timeout`, without a wait for the killed program.
+    /// Like [`Self::new`], but keeps the program in the caller's process group, so that a signal to
+    /// that group, such as Ctrl-C, ends the program too. This suits terminal commands and resource
+    /// agents. At `timeout`, the run returns without waiting for the killed program.
     pub fn foreground(timeout: Duration) -> Self {
         Self { group: ProcessGroup::Inherited, kill_wait: Duration::ZERO, ..Self::new(timeout) }
     }
@@ -143,7 +145,7 @@ impl Runner<'_> {
     /// # Errors
     ///
     /// Fails if the program cannot be started or monitored.
-    pub async fn run(self, command: &mut Command) -> io::Result<Completion> {
+    pub async fn run(self, command: &mut Command) -> io::Result<FinishedProgram> {
         self.run_until(command, std::future::pending()).await
     }
 
@@ -156,7 +158,7 @@ impl Runner<'_> {
         self,
         command: &mut Command,
         cancel: impl Future<Output = ()>,
-    ) -> io::Result<Completion> {
+    ) -> io::Result<FinishedProgram> {
         if self.group == ProcessGroup::New {
             command.process_group(0);
         }
@@ -175,7 +177,7 @@ impl Runner<'_> {
         };
         let output_held =
             timeout(DRAIN_TIMEOUT, drain_both(&mut stdout, &mut stderr)).await.is_err();
-        Ok(Completion {
+        Ok(FinishedProgram {
             termination,
             stdout: stdout.finish(),
             stderr: stderr.finish(),
@@ -190,7 +192,7 @@ impl Runner<'_> {
     /// Fails like `run`, and also with `TimedOut`, or with `FileTooLarge` if the output was
     /// truncated.
     pub async fn output(self, command: &mut Command) -> io::Result<Output> {
-        let Completion { termination, stdout, stderr, .. } = self.run(command).await?;
+        let FinishedProgram { termination, stdout, stderr, .. } = self.run(command).await?;
         if stdout.truncated {
             let message = format!("the output is longer than {} bytes", stdout.bytes.len());
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
@@ -207,7 +209,7 @@ impl Runner<'_> {
     /// # Errors
     ///
     /// Fails like `run`, or if no runtime or thread can be created.
-    pub fn blocking_run(self, command: &mut Command) -> io::Result<Completion> {
+    pub fn blocking_run(self, command: &mut Command) -> io::Result<FinishedProgram> {
         block_on(self.run(command))
     }
 
@@ -242,7 +244,8 @@ impl Runner<'_> {
             child.signal(Signal::SIGTERM);
             let _ = timeout(grace, exit.readable()).await;
         }
-        // The rest of the group may ignore SIGTERM even if the program obeys it.
+        // SIGKILL is sent even if the program has exited, because other processes in its group may
+        // have ignored SIGTERM.
         child.signal(Signal::SIGKILL);
         let ended = matches!(timeout(self.kill_wait, exit.readable()).await, Ok(Ok(_)));
         Ok(Termination::Interrupted(interruption, ended.then(|| child.reap()).transpose()?))
@@ -263,8 +266,8 @@ pub fn open_pidfd(pid: Pid) -> io::Result<AsyncFd<OwnedFd>> {
     Ok(unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE)? })
 }
 
-/// Puts the input into a file in memory. With a pipe, our death could make half of the input look
-/// like all of it.
+/// Puts the input into a file in memory. With a pipe, the program would take partial input for
+/// complete if this process died while writing.
 fn stdin_from_bytes(bytes: &[u8]) -> io::Result<Stdio> {
     if bytes.is_empty() {
         return Ok(Stdio::null());
@@ -279,7 +282,7 @@ fn block_on<T: Send>(work: impl Future<Output = io::Result<T>> + Send) -> io::Re
     if tokio::runtime::Handle::try_current().is_err() {
         return run();
     }
-    // Tokio refuses a second runtime on one thread.
+    // The caller is inside a runtime, and Tokio cannot nest another on the same thread.
     thread::scope(|scope| {
         let result = thread::Builder::new().spawn_scoped(scope, run)?.join();
         result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -295,7 +298,7 @@ struct ChildGuard {
 
 impl ChildGuard {
     fn signal(&self, signal: Signal) {
-        // The wait for the exit shows whether the signal had an effect.
+        // Errors are ignored, because waiting for the exit shows whether the signal worked.
         let _ = match self.group {
             ProcessGroup::New | ProcessGroup::Session => killpg(self.pid, signal),
             ProcessGroup::Inherited => kill(self.pid, signal),
@@ -312,7 +315,8 @@ impl Drop for ChildGuard {
     fn drop(&mut self) {
         let Some(mut child) = self.child.take() else { return };
         self.signal(Signal::SIGKILL);
-        // A thread reaps it, so that no zombie stays and the caller does not wait.
+        // If the child has not ended yet, a thread reaps it, so that `drop` neither blocks nor
+        // leaves a zombie.
         if !matches!(child.try_wait(), Ok(Some(_)))
             && let Err(error) =
                 thread::Builder::new().name("reaper".into()).spawn(move || child.wait())
@@ -377,17 +381,17 @@ mod tests {
     #[test]
     fn large_stdin_is_delivered_completely() {
         let input = vec![b'x'; 3 << 20];
-        let runner = Runner { stdin: &input, ..Runner::new(Duration::MAX) };
+        let runner = ProgramRunner { stdin: &input, ..ProgramRunner::new(Duration::MAX) };
         let output = runner.blocking_output(&mut shell_command("cat; exit 3")).unwrap();
         assert_eq!((output.status.code(), output.stdout.len()), (Some(3), input.len()));
     }
 
     #[test]
     fn truncated_stdout_fails_output_but_not_run() {
-        let runner = Runner {
+        let runner = ProgramRunner {
             stdout: CaptureLimit::Head(2),
             stderr: CaptureLimit::Tail(2),
-            ..Runner::new(LONG_TIMEOUT)
+            ..ProgramRunner::new(LONG_TIMEOUT)
         };
         let mut command = shell_command("printf abc; printf abc >&2");
         let completion = runner.blocking_run(&mut command).unwrap();
@@ -398,7 +402,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_blocking_run_times_out_inside_a_runtime() {
-        for runner in [Runner::new, Runner::foreground].map(|new| new(Duration::from_millis(50))) {
+        for runner in [ProgramRunner::new, ProgramRunner::foreground]
+            .map(|new| new(Duration::from_millis(50)))
+        {
             let error = runner.blocking_output(&mut shell_command("exec yes >&2")).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         }
@@ -406,14 +412,14 @@ mod tests {
 
     #[test]
     fn only_a_foreground_program_shares_our_group() {
-        let shares_group = |runner: Runner<'_>| {
+        let shares_group = |runner: ProgramRunner<'_>| {
             let completion =
                 runner.blocking_run(&mut shell_command("cut -d' ' -f5 /proc/self/stat"));
             completion.unwrap().stdout.text().trim() == nix::unistd::getpgrp().to_string()
         };
         assert!(
-            shares_group(Runner::foreground(LONG_TIMEOUT))
-                && !shares_group(Runner::new(LONG_TIMEOUT))
+            shares_group(ProgramRunner::foreground(LONG_TIMEOUT))
+                && !shares_group(ProgramRunner::new(LONG_TIMEOUT))
         );
     }
 }

@@ -26,7 +26,7 @@ use crate::{Error, Recording, Result};
 
 const RECORDING_EXTENSION: &str = "tfr";
 
-/// Named files, held in memory.
+/// The files of a diagnostic report, held in memory and keyed by their relative paths.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReportArchive {
     files: BTreeMap<String, Vec<u8>>,
@@ -44,9 +44,9 @@ impl ReportArchive {
         self.files.extend(files.map(|(name, bytes)| (format!("{dir}/{name}"), bytes)));
     }
 
-    /// Adds the recordings in `dirs`, newest first, up to half the size limit. The rest are only
-    /// listed by name. `select` filters recordings by process and owner, and `keep` filters their
-    /// records.
+    /// Adds the recordings in `dirs`, newest first, up to half of `MAX_ARCHIVE_BYTES`. The rest are
+    /// only named in `left-out.txt`. `select` filters recordings by process and owner, and `keep`
+    /// filters their records.
     pub fn add_recordings(
         &mut self,
         dirs: &[(&str, &Path)],
@@ -112,7 +112,8 @@ impl ReportArchive {
         self.map_texts(&mut |_, text| secrets.apply(text));
     }
 
-    /// `transform` receives the key of each text, or an empty string, and the text itself.
+    /// Rewrites the texts in all files. `transform` receives the JSON key or field name, which is
+    /// empty for a plain text file, and the text.
     fn map_texts(&mut self, transform: &mut dyn FnMut(&str, &str) -> String) {
         for (name, bytes) in &mut self.files {
             let kind = Path::new(name).extension().and_then(OsStr::to_str).unwrap_or_default();
@@ -237,7 +238,9 @@ fn map_json_texts(json: &mut Json, key: &str, transform: &mut dyn FnMut(&str, &s
             }
         }
         Json::Array(items) => {
-            for item in items { map_json_texts(item, key, transform); }
+            for item in items {
+                map_json_texts(item, key, transform);
+            }
         }
         Json::Object(items) => {
             items.iter_mut().for_each(|(key, item)| map_json_texts(item, key, transform));

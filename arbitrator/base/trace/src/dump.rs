@@ -1,8 +1,8 @@
 //! Dumps: saved copies of a recording, named after their reason.
 //!
 //! A repeating alarm must not fill a disk or keep a daemon busy. So dumps have a rate limit, and
-//! the oldest is deleted when there are too many. Panics are exempt from the
-//! rate limit, because they end the process.
+//! old ones are deleted when there are too many. Panics are exempt from the rate limit, because
+//! they usually end the process.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -62,8 +62,9 @@ fn dump_prefix(process: &str) -> String {
     format!("{}-", sanitize_file_name(process, MAX_PROCESS_NAME_BYTES))
 }
 
-/// Removes the oldest dumps of the most frequent reason, so that one tenant's alarms cannot push
-/// out another's. The dump just written stays: after the wall clock stepped back, it sorts first.
+/// Deletes dumps beyond `MAX_DUMPS`. It picks the oldest with the most frequent reason, so that one
+/// tenant's alarms cannot push out another's. `just_written` is always kept, because it may look
+/// oldest if the wall clock has stepped back.
 fn prune_dumps(dir: &Path, prefix: &str, just_written: &Path) {
     let Ok(listing) = fs::read_dir(dir) else { return };
     let mut dumps: Vec<PathBuf> = listing
@@ -86,7 +87,8 @@ fn prune_dumps(dir: &Path, prefix: &str, just_written: &Path) {
     }
 }
 
-/// A date must follow the process name, because "agent@paris-2" has its own dumps.
+/// Requires a date right after `prefix`. Otherwise the prefix "agent@paris-" would also match the
+/// dumps of the process "agent@paris-2".
 fn is_dump_with_prefix(path: &Path, prefix: &str) -> bool {
     let Some(name) = path.file_name().and_then(|n| n.to_str()) else { return false };
     let Some(rest) = name.strip_prefix(prefix).and_then(|r| r.strip_suffix(".tfr")) else {

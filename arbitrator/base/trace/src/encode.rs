@@ -94,7 +94,8 @@ pub(crate) struct Encoder<'b> {
 }
 
 impl<'b> Encoder<'b> {
-    /// For the fields of a span, which are copied into records later.
+    /// Creates an encoder that writes no record kind. It is for the fields of a span, which are
+    /// copied into records later.
     pub(crate) fn fields_only(buffer: &'b mut [u8]) -> Self {
         Self { buffer, len: 0, truncated: false }
     }

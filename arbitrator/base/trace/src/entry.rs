@@ -80,7 +80,8 @@ pub struct Entry {
     pub boot_ns: u64,
     /// Nanoseconds since 1970 by that machine's wall clock.
     pub wall_ns: u64,
-    /// Hybrid logical time.
+    /// The hybrid logical clock's stamp, by which `merge` orders the entries of different
+    /// processes.
     pub hlc: Hlc,
     /// True if a field was shortened or dropped to fit the size limits.
     pub truncated: bool,
@@ -144,8 +145,8 @@ impl Serialize for Entry {
             fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
                 let mut map = s.serialize_map(None)?;
                 for (i, (key, value)) in self.0.iter().enumerate() {
-                    // A JSON object can have each name only once. Keep the first, which is the
-                    // event's own.
+                    // A JSON object must not repeat a key. Keep the first occurrence, because an
+                    // event's own fields come before those of its spans.
                     if !self.0[..i].iter().any(|(earlier, _)| earlier == key) {
                         map.serialize_entry(key, value)?;
                     }

@@ -56,7 +56,7 @@ pub enum StampOutcome {
     SenderAhead,
 }
 
-/// Lock-free: the whole state is the last stamp.
+/// Issues hybrid logical stamps. It needs no lock, because its only state is the last stamp.
 #[derive(Debug, Default)]
 pub(crate) struct HlcClock(AtomicU64);
 
@@ -144,7 +144,7 @@ mod tests {
                 assert_eq!(clock.observe(Hlc(u64::MAX), 1_000_000), StampOutcome::SenderAhead);
             }
             assert_eq!(clock.last(), before);
-            // Creeping forward just inside the bound ends at the bound.
+            // Many small steps, each below the limit, must not add up to a lead above it.
             for _ in 0..1_000 {
                 clock.observe(Hlc::from_wall_ms(clock.last().wall_ms() + 59_000), 1_000_000);
             }

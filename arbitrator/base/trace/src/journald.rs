@@ -96,8 +96,8 @@ impl JournalEntry {
     /// Blocks until the journal's socket, or else standard error, has accepted the entry.
     pub(crate) fn send(self) {
         let line = self.content.format_line();
-        // A layer discards send errors. Only its constructor tests the socket, so each entry gets a
-        // new layer.
+        // Build a new layer for each entry, to notice when journald is gone: only the constructor
+        // tests the socket, and the layer itself discards send errors.
         let Ok(layer) = tracing_journald::layer() else {
             let priority = char::from(priority(*self.metadata.level()) as u8);
             let _ = io::stderr().write_all(format!("<{priority}>{line}\n").as_bytes());

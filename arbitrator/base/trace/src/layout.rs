@@ -13,7 +13,8 @@ use crate::limits::{MAX_PROCESS_NAME_BYTES, MAX_RECORD_BYTES};
 use crate::sync::yield_point;
 
 pub(crate) const VERSION: u16 = 1;
-/// Header page; the ring follows.
+/// The size of the first page of the file, which holds both copies of the header. The ring follows
+/// it.
 pub(crate) const HEADER_BYTES: usize = 4096;
 pub(crate) const HEADER_OFFSETS: [usize; 2] = [0, 2048];
 /// A record begins at a multiple of this.
@@ -38,7 +39,8 @@ pub(crate) struct FileHeader {
     pub(crate) process: String,
     pub(crate) boot_id: String,
     pub(crate) started_wall_ns: u64,
-    /// A tenant or a node's socket, as in `RecorderOptions::owner`. May be empty.
+    /// The tenant or the node's socket that the process belongs to, as in `RecorderOptions::owner`.
+    /// May be empty.
     pub(crate) owner: String,
 }
 
@@ -123,8 +125,8 @@ pub(crate) struct MessageReceipt {
     pub(crate) sent_hlc: u64,
 }
 
-/// The sender of a message: a checksum of its process name, which is short and enough to find it
-/// among the recordings at hand.
+/// Identifies the sender of a message by a checksum of its process name. That fits into a record's
+/// header, and is unique enough among the recordings that are merged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SenderId(pub(crate) u32);
 

@@ -13,12 +13,15 @@ pub const MAX_RECORD_BYTES: usize = 4096;
 pub const MAX_KIND_BYTES: usize = 32;
 /// Longest field name, in bytes.
 pub const MAX_KEY_BYTES: usize = 64;
-/// Longest single text or byte value; one long value must not push out its neighbours.
+/// The limit on a single text or byte value, so that one long value leaves room for the record's
+/// other fields.
 pub const MAX_VALUE_BYTES: usize = 2048;
 pub const MAX_PROCESS_NAME_BYTES: usize = 64;
-/// Encoded fields kept per span; further ones are left out of the events inside it.
+/// The limit on the encoded fields of one span. Fields beyond it are omitted from the span's
+/// events.
 pub const MAX_SPAN_BYTES: usize = 1024;
-/// Dumps kept per process and directory; the oldest goes when one more is written.
+/// The number of dumps that are kept for each process and directory. Writing one more deletes an
+/// old one.
 pub const MAX_DUMPS: usize = 16;
 /// Dumps that may follow one another without pause.
 pub const DUMP_BURST: u32 = 4;
@@ -30,14 +33,16 @@ pub const MAX_ARCHIVE_FILES: usize = 4096;
 /// How far a received stamp may be ahead of the local wall clock and still be adopted. Synchronized
 /// clocks agree much better, and one wrong stamp must not drag all others with it.
 pub const HLC_MAX_LEAD: Duration = Duration::from_mins(1);
-/// Counts senders whose receipts wait for the next record. Any excess gets a record of its own.
+/// A received message is noted in the next record. The notes of this many senders can wait for that
+/// record. One more sender makes the recorder write an extra record.
 pub const MAX_PENDING_RECEIPTS: usize = 16;
 /// Records within this time share one reading of the wall clock.
 pub const WALL_CLOCK_CACHE_TTL: Duration = Duration::from_micros(500);
-/// Attempts to get the ring's lock from a panic, where the holder may be
-/// the very thread that failed.
+/// How often the panic hook tries to get the ring's lock. It must give up at some point, because
+/// the panicking thread may hold that lock itself.
 pub const URGENT_LOCK_ATTEMPTS: u32 = 10_000;
-/// The bytes that may wait for a blocked log: about 20,000 lines.
+/// The most bytes that are queued while the log's output is blocked, about 20,000 lines. Further
+/// lines are dropped.
 pub const LOG_QUEUE_BYTES: usize = 4 << 20;
 /// Keeps a blocked log from delaying the end of the process.
 pub const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);

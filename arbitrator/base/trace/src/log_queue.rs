@@ -1,4 +1,5 @@
-//! Passes the log's lines to a thread, because a frozen disk or a stalled journal blocks a write.
+//! Writes the log on a separate thread, so that a frozen disk or a stalled journald does not block
+//! the code that logs.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -8,23 +9,24 @@ use crate::journald::JournalEntry;
 use crate::limits::{LOG_FLUSH_TIMEOUT, LOG_QUEUE_BYTES};
 
 /// `None` if the thread could not start.
-static QUEUE: OnceLock<Option<mpsc::Sender<Message>>> = OnceLock::new();
+static QUEUE: OnceLock<Option<mpsc::Sender<LogQueueItem>>> = OnceLock::new();
 static QUEUED_BYTES: AtomicUsize = AtomicUsize::new(0);
 static DROPPED_LINES: AtomicUsize = AtomicUsize::new(0);
 
-enum Message {
+enum LogQueueItem {
     Line(Vec<u8>),
     Journal(JournalEntry),
     Flush(mpsc::Sender<()>),
 }
 
-/// Standard error behind the queue. Each write is one line, and a full queue drops it.
+/// Writes to standard error through the queue. Each write must be one whole line, which is dropped
+/// if the queue is full.
 pub(crate) struct QueuedStderr;
 
 impl Write for QueuedStderr {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let Some(queue) = QUEUE.get_or_init(spawn_writer) else { return io::stderr().write(line) };
-        enqueue(queue, line.len(), Message::Line(line.to_vec()));
+        enqueue(queue, line.len(), LogQueueItem::Line(line.to_vec()));
         Ok(line.len())
     }
 
@@ -35,12 +37,12 @@ impl Write for QueuedStderr {
 
 pub(crate) fn enqueue_journal_entry(entry: JournalEntry) {
     match QUEUE.get_or_init(spawn_writer) {
-        Some(queue) => enqueue(queue, entry.size_in_bytes(), Message::Journal(entry)),
+        Some(queue) => enqueue(queue, entry.size_in_bytes(), LogQueueItem::Journal(entry)),
         None => entry.send(),
     }
 }
 
-fn enqueue(queue: &mpsc::Sender<Message>, bytes: usize, message: Message) {
+fn enqueue(queue: &mpsc::Sender<LogQueueItem>, bytes: usize, message: LogQueueItem) {
     if QUEUED_BYTES.load(Relaxed) < LOG_QUEUE_BYTES {
         QUEUED_BYTES.fetch_add(bytes, Relaxed);
         let _ = queue.send(message);
@@ -49,18 +51,18 @@ fn enqueue(queue: &mpsc::Sender<Message>, bytes: usize, message: Message) {
     }
 }
 
-fn spawn_writer() -> Option<mpsc::Sender<Message>> {
+fn spawn_writer() -> Option<mpsc::Sender<LogQueueItem>> {
     let (sender, messages) = mpsc::channel();
     let write = move || {
         for message in messages {
             match message {
-                Message::Line(line) => write_line(&line),
-                Message::Journal(entry) => {
+                LogQueueItem::Line(line) => write_line(&line),
+                LogQueueItem::Journal(entry) => {
                     let bytes = entry.size_in_bytes();
                     entry.send();
                     release_capacity(bytes);
                 }
-                Message::Flush(done) => drop(done),
+                LogQueueItem::Flush(done) => drop(done),
             }
         }
     };
@@ -83,7 +85,7 @@ fn release_capacity(bytes: usize) {
 pub fn flush_log() {
     if let Some(Some(queue)) = QUEUE.get() {
         let (done, flushed) = mpsc::channel();
-        let _ = queue.send(Message::Flush(done));
+        let _ = queue.send(LogQueueItem::Flush(done));
         let _ = flushed.recv_timeout(LOG_FLUSH_TIMEOUT);
     }
 }

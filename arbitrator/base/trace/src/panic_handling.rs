@@ -1,7 +1,7 @@
 //! Ends a process after a panic.
 //!
-//! A dead voter is safe, but a confused one is not. So the process saves the evidence and then ends
-//! at once.
+//! The protocol tolerates a voter that has died, but not one that goes on with corrupt state. So
+//! the process dumps its flight recorder and then aborts.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};

@@ -67,7 +67,8 @@ pub(crate) fn ensure_private_dir(dir: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// For directories that others can write to, where opening a planted FIFO would block forever.
+/// Opens `path` for reading, and fails unless it is a regular file. A plain `open` would block
+/// forever on a FIFO that someone has planted there.
 pub(crate) fn open_regular_file(path: &Path) -> std::io::Result<File> {
     let flags = OFlag::O_NONBLOCK.bits();
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;

@@ -35,7 +35,8 @@ use crate::{Clock, Error, Result};
 const RECEIPT_ONLY_PAYLOAD: Payload<'_> = Payload { bytes: b"\x05heard", is_truncated: false };
 
 thread_local! {
-    static BUFFER: RefCell<[u8; MAX_PAYLOAD_BYTES]> = const { RefCell::new([0; MAX_PAYLOAD_BYTES]) };
+    static BUFFER: RefCell<[u8; MAX_PAYLOAD_BYTES]> =
+        const { RefCell::new([0; MAX_PAYLOAD_BYTES]) };
 }
 
 static RECORDER: OnceLock<Recorder> = OnceLock::new();
@@ -44,10 +45,10 @@ static FALLBACK_HLC: HlcClock = HlcClock::new();
 
 #[derive(Debug, Clone)]
 pub struct RecorderOptions {
-    /// Such as "agent@paris". Also determines the file name.
+    /// The name of the process, such as "agent@paris". It also determines the file name.
     pub process: String,
-    /// A tenant, or the socket of a site's node. A report includes only the recordings of its own
-    /// cluster.
+    /// The tenant that the process belongs to, or the socket of its node. `tierce report` uses it
+    /// to leave out the recordings of other clusters.
     pub owner: String,
     /// Should be on tmpfs. Created if missing.
     pub dir: PathBuf,
@@ -199,9 +200,10 @@ impl Recorder {
         }
     }
 
-    /// A record has room for one receipt, so further pending receipts get their own records first.
+    /// Appends a record, and notes all messages received since the last one. A record has room for
+    /// one such receipt, so each further receipt first gets a record of its own.
     fn append_with_receipts(&self, mut ring: MutexGuard<'_, RingWriter>, payload: Payload<'_>) {
-        while ring.has_multiple_pending_stamps() {
+        while ring.has_multiple_pending_receipts() {
             self.append(&mut ring, RECEIPT_ONLY_PAYLOAD);
         }
         self.append(&mut ring, payload);
@@ -237,7 +239,8 @@ impl Recorder {
             ring.copy_to(&mut bytes);
             return Ok((bytes, ring.next_sequence()));
         }
-        // The lock's holder has died. Read the file as it is; the reader detects torn records.
+        // The lock stays taken, perhaps by the panicking thread. Read the file without it; the
+        // reader detects torn records.
         File::open(&self.path)?.take(MAX_RECORDER_BYTES as u64 * 2).read_to_end(&mut bytes)?;
         Ok((bytes, 0))
     }
@@ -258,9 +261,9 @@ impl Recorder {
         let receipt =
             MessageReceipt { sender: SenderId::from_process_name(sender), sent_hlc: stamp.0 };
         let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        if !ring.try_add_received_stamp(receipt) {
+        if !ring.try_queue_receipt(receipt) {
             self.append(&mut ring, RECEIPT_ONLY_PAYLOAD);
-            let queued = ring.try_add_received_stamp(receipt);
+            let queued = ring.try_queue_receipt(receipt);
             assert!(queued, "appending a record frees one receipt slot");
         }
         drop(ring);

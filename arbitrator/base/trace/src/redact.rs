@@ -18,7 +18,8 @@ use self::keywords::{
     split_first_word,
 };
 
-/// Shorter values occur in too many ordinary words to be searched for.
+/// A shorter secret is normally not searched for in other texts, because it would match too many
+/// ordinary words.
 const MIN_SEARCH_BYTES: usize = 4;
 /// A shorter secret is matched only as a whole word.
 const MIN_SUBSTRING_MATCH_BYTES: usize = 8;
@@ -33,8 +34,8 @@ const NAME_FIELD_KEYS: &[&str] = &[
 /// with `Redactions`.
 #[derive(Clone, Debug, Default)]
 pub struct Redactor {
-    /// The cluster's names. They are shown even if one is also a password, because a reader cannot
-    /// tell that.
+    /// The names of the cluster's objects. They are shown even if one equals a password, because
+    /// only removing the name would reveal that.
     allowed_names: HashSet<String>,
     /// Words that the heuristics would otherwise mistake for secrets.
     allowed_words: HashSet<String>,
@@ -74,8 +75,8 @@ impl Redactor {
         self.assign_placeholder(value, true)
     }
 
-    /// Redacts the value of a setting whose name marks it as a secret. It is removed even if it is
-    /// a common word.
+    /// Returns a placeholder if `name` marks the value as a secret, even if the value is a common
+    /// word. Otherwise returns `None`.
     pub fn redact_if_secret_key(&mut self, name: &str, value: &str) -> Option<String> {
         let everywhere = !is_trivial_value(value) && !self.allowed_names.contains(value);
         if !is_secret_key(name) {
@@ -205,9 +206,9 @@ impl Redactor {
     fn is_harmless(&self, word: &str) -> bool {
         let is_allowed = |part: &str| self.allowed_words.contains(part);
         let word = word.trim_matches(|c: char| c.is_ascii_punctuation() && !"-/_".contains(c));
-        // USER:PASSWORD@HOST may be all letters.
-        let has_password =
-            word.rsplit_once('@').is_some_and(|(has_password, _)| has_password.contains(':'));
+        // USER:PASSWORD@HOST is checked separately, because each of its parts may look like a plain
+        // word.
+        let has_password = word.rsplit_once('@').is_some_and(|(login, _)| login.contains(':'));
         is_allowed(word) || !has_password && has_harmless_shape(word, &is_allowed)
     }
 
@@ -223,7 +224,8 @@ impl Redactor {
         if everywhere && value.len() >= MIN_SEARCH_BYTES && !is_trivial_value(value) {
             self.global_secrets.insert(value.to_owned());
         }
-        // A log may contain just a part of the value, such as the password in a line of options.
+        // Scan the value for embedded secrets too, because a log may contain only a part of it,
+        // such as the password from a line of options.
         if is_new
             && value.len() <= MAX_SPLIT_BYTES
             && value.contains(|c: char| c.is_whitespace() || "=:,;&".contains(c))

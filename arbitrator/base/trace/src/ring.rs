@@ -24,7 +24,7 @@ use crate::layout::{
 use crate::limits::{MAX_PENDING_RECEIPTS, WALL_CLOCK_CACHE_TTL};
 use crate::sync::yield_point;
 
-const WALL_REUSE_NS: u64 = WALL_CLOCK_CACHE_TTL.as_nanos() as u64;
+const WALL_CLOCK_CACHE_TTL_NS: u64 = WALL_CLOCK_CACHE_TTL.as_nanos() as u64;
 
 struct FileMapping {
     start: NonNull<c_void>,
@@ -73,7 +73,7 @@ pub(crate) struct RingWriter {
     checksum_seed: u32,
     write_offset: usize,
     next_sequence: u64,
-    received_stamps: ReceivedStampTable,
+    pending_receipts: PendingReceipts,
     wall_clock_cache: WallClockCache,
 }
 
@@ -99,7 +99,7 @@ impl RingWriter {
             checksum_seed: header.checksum_seed(),
             write_offset: 0,
             next_sequence: 0,
-            received_stamps: ReceivedStampTable::default(),
+            pending_receipts: PendingReceipts::default(),
             wall_clock_cache: WallClockCache::default(),
         })
     }
@@ -110,13 +110,14 @@ impl RingWriter {
 
     /// Queues the timestamp of a received message, so that the next record is ordered after that
     /// message. Returns false if the table is full and a record must be written first.
-    pub(crate) fn try_add_received_stamp(&mut self, received: MessageReceipt) -> bool {
-        self.received_stamps.try_insert(received)
+    pub(crate) fn try_queue_receipt(&mut self, received: MessageReceipt) -> bool {
+        self.pending_receipts.try_insert(received)
     }
 
-    /// A record can carry only one received timestamp.
-    pub(crate) fn has_multiple_pending_stamps(&self) -> bool {
-        self.received_stamps.len > 1
+    /// If true, the caller must write extra records first, because a record can carry only one
+    /// receipt.
+    pub(crate) fn has_multiple_pending_receipts(&self) -> bool {
+        self.pending_receipts.len > 1
     }
 
     pub(crate) fn wall_ns_at(&mut self, boot_ns: u64, clock: Clock) -> u64 {
@@ -134,18 +135,18 @@ impl RingWriter {
             }
             self.write_offset = 0;
         }
-        let stamp = RecordHeader {
+        let record_header = RecordHeader {
             sequence: self.next_sequence,
             boot_ns: times.boot_ns,
             wall_ns: times.wall_ns,
             hlc: times.hlc,
-            receipt: self.received_stamps.pop(),
+            receipt: self.pending_receipts.pop(),
             truncated: payload.is_truncated,
         };
         layout::write_record(
             &mut ring[self.write_offset..],
             self.checksum_seed,
-            &stamp,
+            &record_header,
             payload.bytes,
         );
         self.write_offset += size;
@@ -178,7 +179,7 @@ struct WallClockCache {
 impl WallClockCache {
     fn wall_ns_at(&mut self, boot_ns: u64, clock: Clock) -> u64 {
         let elapsed_ns = boot_ns.wrapping_sub(self.boot_ns);
-        if elapsed_ns < WALL_REUSE_NS {
+        if elapsed_ns < WALL_CLOCK_CACHE_TTL_NS {
             return self.wall_ns + elapsed_ns;
         }
         *self = Self { boot_ns, wall_ns: clock.wall_ns() };
@@ -187,12 +188,12 @@ impl WallClockCache {
 }
 
 /// Messages received since the last record, the latest of each sender.
-struct ReceivedStampTable {
+struct PendingReceipts {
     entries: [MessageReceipt; MAX_PENDING_RECEIPTS],
     len: usize,
 }
 
-impl Default for ReceivedStampTable {
+impl Default for PendingReceipts {
     fn default() -> Self {
         Self {
             entries: [MessageReceipt { sender: SenderId::UNKNOWN, sent_hlc: 0 };
@@ -202,7 +203,7 @@ impl Default for ReceivedStampTable {
     }
 }
 
-impl ReceivedStampTable {
+impl PendingReceipts {
     fn try_insert(&mut self, received: MessageReceipt) -> bool {
         let existing = self.entries[..self.len].iter_mut().find(|h| h.sender == received.sender);
         if let Some(existing) = existing {

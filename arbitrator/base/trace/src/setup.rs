@@ -28,12 +28,12 @@ use crate::recorder::{Recorder, RecorderOptions};
 use crate::{Error, Result};
 
 const FILTER_ENV_VAR: &str = "TIERCE_LOG";
-const FORMAT_VARIABLE: &str = "TIERCE_LOG_FORMAT";
+const FORMAT_ENV_VAR: &str = "TIERCE_LOG_FORMAT";
 const DEFAULT_FILTER: &str = "info";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecorderLocation {
-    /// For commands that only send queries.
+    /// No recorder is created. This suits short-lived commands.
     Off,
     /// Chosen by `default_recorder_dir`.
     DefaultDir,
@@ -77,7 +77,7 @@ impl TraceOptions {
     }
 }
 
-/// Keeps the log and the recorder running. Dropping it records a clean shutdown.
+/// Dropping this records a clean shutdown and flushes the log, so keep it until the end of `main`.
 #[derive(Debug)]
 #[must_use = "dropping it records the end of the process"]
 pub struct TraceGuard {
@@ -128,7 +128,7 @@ pub fn init(options: TraceOptions) -> Result<TraceGuard> {
             .install_global()?,
         ),
     };
-    let format = std::env::var(FORMAT_VARIABLE).unwrap_or_default();
+    let format = std::env::var(FORMAT_ENV_VAR).unwrap_or_default();
     let requested_json = match format.as_str() {
         "json" => Some(true),
         "text" => Some(false),
@@ -140,9 +140,9 @@ pub fn init(options: TraceOptions) -> Result<TraceGuard> {
         .with(log_layer(json, options.process).with_filter(filter));
     tracing::subscriber::set_global_default(subscriber).map_err(|_| Error::AlreadyStarted)?;
     install_panic_hook();
-    // A typing error here must not keep a site from starting.
+    // An unknown format is only a warning, because a typo must not keep a site from starting.
     if requested_json.is_none() && !format.is_empty() {
-        tracing::warn!("ignoring {FORMAT_VARIABLE}={format}: expected text or json");
+        tracing::warn!("ignoring {FORMAT_ENV_VAR}={format}: expected text or json");
     }
     if let Some(recorder) = recorder {
         let version = env!("CARGO_PKG_VERSION");
@@ -189,8 +189,8 @@ impl FormatTime for UtcTime {
     }
 }
 
-/// One event as one JSON object, with the process's name: the lines of several processes are
-/// often read from one place.
+/// Formats each event as one line of JSON. It includes the process's name, because the logs of
+/// several processes are often collected in one place.
 struct JsonLineFormatter {
     process: String,
 }

@@ -17,7 +17,8 @@ mod std_impl {
     pub(crate) use std::thread::yield_now;
     pub(crate) use std::thread_local;
 
-    /// Marks a point at which a reader in another process may intervene. It does nothing here.
+    /// Marks a point at which another process may see a half-written ring. Unit tests switch
+    /// threads here; in other builds it does nothing.
     #[inline(always)]
     #[allow(clippy::inline_always)] // called in the middle of every record write
     pub(crate) fn yield_point() {}

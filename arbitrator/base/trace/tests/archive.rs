@@ -16,15 +16,15 @@ fn exported_recordings_contain_only_entries_that_pass_filter() {
     // Anyone with write access can plant a FIFO, which must not block the export.
     nix::unistd::mkfifo(&dir.path().join("pipe.tfr"), nix::sys::stat::Mode::S_IRWXU).unwrap();
     let is_acme = |e: &Entry| e.get("tenant").and_then(Value::as_str) == Some("acme");
-    let mut parcel = ReportArchive::default();
-    parcel.add_recordings(&[("recorder", dir.path())], &|_, _| true, &is_acme);
-    let names: Vec<&str> = parcel.files().map(|(name, _)| name).collect();
+    let mut archive = ReportArchive::default();
+    archive.add_recordings(&[("recorder", dir.path())], &|_, _| true, &is_acme);
+    let names: Vec<&str> = archive.files().map(|(name, _)| name).collect();
     assert_eq!(names, ["recorder/arbitrator@1.tfr"]);
-    let (recordings, unreadable) = parcel.parse_recordings();
+    let (recordings, unreadable) = archive.parse_recordings();
     assert!(unreadable.is_empty());
     assert_eq!(recordings[0].entries.len(), 2);
     let contains_bytes =
-        |text: &[u8]| parcel.files().any(|(_, f)| f.windows(text.len()).any(|w| w == text));
+        |text: &[u8]| archive.files().any(|(_, f)| f.windows(text.len()).any(|w| w == text));
     assert!(contains_bytes(b"acme") && !contains_bytes(b"other"));
 
     let mut unfiltered = ReportArchive::default();

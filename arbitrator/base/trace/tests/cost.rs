@@ -28,7 +28,8 @@ unsafe impl GlobalAlloc for CountingAllocator {
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const EVENTS_PER_ROUND: u32 = 200_000;
-/// The design's figure is 200 ns, for an optimised build. A slow, loaded machine has needed 2.1 µs.
+/// The target is 200 ns in an optimised build. This limit is far higher to avoid flaky failures: a
+/// slow, loaded machine has needed 2.1 µs.
 const MAX_EVENT_COST: Duration = Duration::from_micros(20);
 
 /// Takes the best of five rounds, to reduce noise from other processes. Panics if `event`

@@ -144,7 +144,8 @@ fn read_single_dump(dir: &Path, reason: &str) -> Vec<Entry> {
 fn dumps_are_limited_in_rate_and_in_number() {
     let dir = tempfile::tempdir().unwrap();
     let dump_dir = dir.path().join("dumps");
-    // Each recorder has its own budget: restart it to make more dumps than are kept.
+    // The rate limit is per recorder, so each round uses a new one, until more than `MAX_DUMPS`
+    // dumps have been written.
     for round in 0..=limits::MAX_DUMPS as u32 / limits::DUMP_BURST {
         let recorder = create_small_recorder("agent@paris", dir.path());
         for n in 0..limits::DUMP_BURST {

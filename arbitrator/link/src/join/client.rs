@@ -15,7 +15,9 @@ use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use super::setup::Invitation;
-use super::{JOIN_ALPN, JoinRefusal, JoinRequest, JoinResponse, JoinString, validate_addresses};
+use super::{
+    CredentialRequest, CredentialResponse, JOIN_ALPN, JoinRefusal, JoinString, validate_addresses,
+};
 use crate::error::{LinkError, Refusal};
 use crate::identity::Tenant;
 use crate::limits::{JOIN_TIMEOUT, MAX_JOIN_MESSAGE_BYTES, TenantQuota};
@@ -108,7 +110,7 @@ pub async fn join(invitation: &JoinString, dir: &Path) -> Result<CertInfo, JoinE
     }
     let tenant = &invitation.identity.tenant;
     let (key, csr) = generate_key_and_csr()?;
-    let request = JoinRequest::Join {
+    let request = CredentialRequest::Join {
         identity: invitation.identity.clone(),
         secret: invitation.secret.clone(),
         csr,
@@ -116,7 +118,7 @@ pub async fn join(invitation: &JoinString, dir: &Path) -> Result<CertInfo, JoinE
     let trust = || ServerTrust::PinnedCa { tenant: tenant.clone(), ca: invitation.ca_fingerprint };
     let (response, address) =
         request_from_any_address(&invitation.addresses, tenant, &trust, None, &request).await?;
-    let grant = VerifiedGrant::from_response(response, &address)?;
+    let grant = VerifiedCertificate::from_response(response, &address)?;
     if Fingerprint::compute(&grant.ca) != invitation.ca_fingerprint {
         return Err(JoinError::InvalidResponse { address, reason: "it names another authority" });
     }
@@ -129,7 +131,8 @@ pub async fn join(invitation: &JoinString, dir: &Path) -> Result<CertInfo, JoinE
     grant.write_credentials(dir, &key, &address)
 }
 
-/// Fetches and decrypts the set-up of an invitation. This uses the invitation up.
+/// Fetches and decrypts the configuration, keys and certificate that an invitation provides. This
+/// works only once for each invitation.
 ///
 /// # Errors
 ///
@@ -138,13 +141,13 @@ pub async fn join(invitation: &JoinString, dir: &Path) -> Result<CertInfo, JoinE
 pub async fn fetch_setup(invitation: &Invitation) -> Result<Vec<u8>, JoinError> {
     let JoinString { identity, addresses, ca_fingerprint: ca, .. } = &invitation.0;
     let trust = || ServerTrust::PinnedCa { tenant: identity.tenant.clone(), ca: *ca };
-    let request = JoinRequest::FetchSetup(invitation.id());
+    let request = CredentialRequest::FetchSetup(invitation.id());
     match request_from_any_address(addresses, &identity.tenant, &trust, None, &request).await {
-        Ok((JoinResponse::Setup(sealed), address)) => {
+        Ok((CredentialResponse::Setup(sealed), address)) => {
             let reason = "the set-up cannot be decrypted with this invitation";
             invitation.decrypt_setup(sealed).ok_or(JoinError::InvalidResponse { address, reason })
         }
-        Ok((JoinResponse::Refused(refusal), _)) => Err(JoinError::Refused(refusal)),
+        Ok((CredentialResponse::Refused(refusal), _)) => Err(JoinError::Refused(refusal)),
         Ok((_, address)) => {
             Err(JoinError::InvalidResponse { address, reason: "expected a set-up" })
         }
@@ -153,7 +156,7 @@ pub async fn fetch_setup(invitation: &Invitation) -> Result<Vec<u8>, JoinError> 
 }
 
 /// Replaces the certificate and the key in `dir`. A running daemon uses them only after
-/// `HandshakeRefused::reload_tenant`.
+/// `Link::reload_tenant`.
 ///
 /// # Errors
 ///
@@ -163,8 +166,8 @@ pub async fn renew_certificate(dir: &Path, addresses: &[String]) -> Result<CertI
     let tls = Arc::new(TenantTls::load(dir, TenantQuota::default())?);
     let (key, csr) = generate_key_and_csr()?;
     let (response, address) =
-        request_as_member(&tls, addresses, &JoinRequest::Renew { csr }).await?;
-    let grant = VerifiedGrant::from_response(response, &address)?;
+        request_as_member(&tls, addresses, &CredentialRequest::Renew { csr }).await?;
+    let grant = VerifiedCertificate::from_response(response, &address)?;
     let member = MemberCredentials::load(dir)?;
     if grant.ca != *member.ca {
         return Err(JoinError::InvalidResponse { address, reason: "it names another authority" });
@@ -186,8 +189,9 @@ pub async fn renew_certificate(dir: &Path, addresses: &[String]) -> Result<CertI
 /// lacks known revocations.
 pub async fn fetch_crl(dir: &Path, addresses: &[String]) -> Result<bool, JoinError> {
     let tls = Arc::new(TenantTls::load(dir, TenantQuota::default())?);
-    let outcome = match request_as_member(&tls, addresses, &JoinRequest::FetchCrl).await {
-        // The list revokes this member, which must still be able to learn that.
+    let outcome = match request_as_member(&tls, addresses, &CredentialRequest::FetchCrl).await {
+        // This member's certificate is revoked. Ask again without it, so that the member can still
+        // get the CRL and learn of its revocation.
         Err(JoinError::HandshakeRefused { refusal: Refusal::Revoked, .. }) => {
             let trust = || ServerTrust::TenantCa { tls: tls.clone(), peer: None };
             request_from_any_address(
@@ -195,7 +199,7 @@ pub async fn fetch_crl(dir: &Path, addresses: &[String]) -> Result<bool, JoinErr
                 &tls.local_cert.identity.tenant,
                 &trust,
                 None,
-                &JoinRequest::FetchCrl,
+                &CredentialRequest::FetchCrl,
             )
             .await
         }
@@ -203,13 +207,13 @@ pub async fn fetch_crl(dir: &Path, addresses: &[String]) -> Result<bool, JoinErr
     };
     let (response, address) = outcome?;
     match response {
-        JoinResponse::Crl(der) => Ok(crate::pki::store_crl_if_newer(
+        CredentialResponse::Crl(der) => Ok(crate::pki::store_crl_if_newer(
             dir,
             &MemberCredentials::load(dir)?.ca,
             der.as_deref(),
         )?),
-        JoinResponse::Refused(refusal) => Err(JoinError::Refused(refusal)),
-        JoinResponse::Granted { .. } | JoinResponse::Setup(_) => {
+        CredentialResponse::Refused(refusal) => Err(JoinError::Refused(refusal)),
+        CredentialResponse::Granted { .. } | CredentialResponse::Setup(_) => {
             Err(JoinError::InvalidResponse { address, reason: "expected a revocation list" })
         }
     }
@@ -237,8 +241,10 @@ impl PendingKey {
     /// change.
     pub(crate) fn install(self, dir: &Path, ca: Vec<u8>, cert: Vec<u8>) -> Result<(), JoinError> {
         let address = "the new authority".to_owned();
-        let grant =
-            VerifiedGrant::from_response(JoinResponse::Granted { cert, ca, crl: None }, &address)?;
+        let grant = VerifiedCertificate::from_response(
+            CredentialResponse::Granted { cert, ca, crl: None },
+            &address,
+        )?;
         if grant.info.identity != MemberCredentials::load(dir)?.info.identity {
             return Err(JoinError::InvalidResponse {
                 address,
@@ -249,20 +255,20 @@ impl PendingKey {
     }
 }
 
-struct VerifiedGrant {
+struct VerifiedCertificate {
     cert: Vec<u8>,
     ca: Vec<u8>,
     crl: Option<Vec<u8>>,
     info: CertInfo,
 }
 
-impl VerifiedGrant {
-    fn from_response(response: JoinResponse, address: &str) -> Result<Self, JoinError> {
+impl VerifiedCertificate {
+    fn from_response(response: CredentialResponse, address: &str) -> Result<Self, JoinError> {
         let invalid = |reason| JoinError::InvalidResponse { address: address.to_owned(), reason };
         let (cert, ca, crl) = match response {
-            JoinResponse::Granted { cert, ca, crl } => (cert, ca, crl),
-            JoinResponse::Refused(refusal) => return Err(JoinError::Refused(refusal)),
-            JoinResponse::Crl(_) | JoinResponse::Setup(_) => {
+            CredentialResponse::Granted { cert, ca, crl } => (cert, ca, crl),
+            CredentialResponse::Refused(refusal) => return Err(JoinError::Refused(refusal)),
+            CredentialResponse::Crl(_) | CredentialResponse::Setup(_) => {
                 return Err(invalid("expected a certificate"));
             }
         };
@@ -317,8 +323,8 @@ fn generate_key_and_csr() -> Result<(KeyPair, Vec<u8>), PkiError> {
 async fn request_as_member(
     tls: &Arc<TenantTls>,
     addresses: &[String],
-    request: &JoinRequest,
-) -> Result<(JoinResponse, String), JoinError> {
+    request: &CredentialRequest,
+) -> Result<(CredentialResponse, String), JoinError> {
     let trust = || ServerTrust::TenantCa { tls: tls.clone(), peer: None };
     request_from_any_address(addresses, &tls.local_cert.identity.tenant, &trust, Some(tls), request)
         .await
@@ -331,8 +337,8 @@ async fn request_from_any_address(
     tenant: &Tenant,
     trust: &(dyn Fn() -> ServerTrust + Sync),
     client_credentials: Option<&Arc<TenantTls>>,
-    request: &JoinRequest,
-) -> Result<(JoinResponse, String), JoinError> {
+    request: &CredentialRequest,
+) -> Result<(CredentialResponse, String), JoinError> {
     validate_addresses(addresses).map_err(|e| JoinError::InvalidAddresses(e.diagnose()))?;
     let bytes =
         request.encode().ok_or_else(|| LinkError::Tls("a request cannot be encoded".into()))?;
@@ -358,7 +364,7 @@ async fn request_from_any_address(
             )?;
             let result = timeout(JOIN_TIMEOUT, send_with_retry(target, tenant, config, &bytes));
             let failure =
-                match result.await.map(|outcome| outcome.map(|b| JoinResponse::decode(&b))) {
+                match result.await.map(|outcome| outcome.map(|b| CredentialResponse::decode(&b))) {
                     Ok(Ok(Some(response))) => return Ok((response, address.clone())),
                     Ok(Ok(None)) => RequestError::InvalidResponse("malformed message"),
                     Ok(Err(failure)) => failure,

@@ -7,7 +7,7 @@ use crate::identity::Identity;
 use crate::pki::invitation::{JoinRefusal, Secret};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum JoinRequest {
+pub enum CredentialRequest {
     /// Redeems a one-time invitation for a certificate.
     Join {
         /// Must match the identity that was invited.
@@ -28,7 +28,7 @@ pub enum JoinRequest {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum JoinResponse {
+pub enum CredentialResponse {
     Granted {
         /// The member's new certificate, DER-encoded.
         cert: Vec<u8>,
@@ -44,7 +44,7 @@ pub enum JoinResponse {
     Setup(Vec<u8>),
 }
 
-impl JoinRequest {
+impl CredentialRequest {
     pub fn encode(&self) -> Option<Vec<u8>> {
         postcard::to_stdvec(self).ok()
     }
@@ -55,7 +55,7 @@ impl JoinRequest {
     }
 }
 
-impl JoinResponse {
+impl CredentialResponse {
     pub fn encode(&self) -> Option<Vec<u8>> {
         postcard::to_stdvec(self).ok()
     }
@@ -82,13 +82,14 @@ mod tests {
     #[test]
     fn messages_round_trip_and_trailing_bytes_are_rejected() {
         let identity = Identity::new("t", Role::Site, "a").unwrap();
-        let request = JoinRequest::Join { identity, secret: Secret([1; 32]), csr: vec![1, 2, 3] };
+        let request =
+            CredentialRequest::Join { identity, secret: Secret([1; 32]), csr: vec![1, 2, 3] };
         let mut bytes = request.encode().unwrap();
-        assert_eq!(JoinRequest::decode(&bytes), Some(request));
+        assert_eq!(CredentialRequest::decode(&bytes), Some(request));
         bytes.push(0);
-        assert_eq!(JoinRequest::decode(&bytes), None);
-        let response = JoinResponse::Refused(JoinRefusal::AlreadyUsed);
-        assert_eq!(JoinResponse::decode(&response.encode().unwrap()), Some(response));
+        assert_eq!(CredentialRequest::decode(&bytes), None);
+        let response = CredentialResponse::Refused(JoinRefusal::AlreadyUsed);
+        assert_eq!(CredentialResponse::decode(&response.encode().unwrap()), Some(response));
     }
 
     #[test]
@@ -97,20 +98,26 @@ mod tests {
         let secret = Secret([1; 32]);
         let invited = Box::new(identity.clone());
         let samples = vec![
-            JoinRequest::Join { identity, secret, csr: vec![1, 2, 3] }.encode().unwrap(),
-            JoinRequest::Renew { csr: vec![7; 40] }.encode().unwrap(),
-            JoinResponse::Granted { cert: vec![1], ca: vec![2], crl: Some(vec![3]) }
+            CredentialRequest::Join { identity, secret, csr: vec![1, 2, 3] }.encode().unwrap(),
+            CredentialRequest::Renew { csr: vec![7; 40] }.encode().unwrap(),
+            CredentialResponse::Granted { cert: vec![1], ca: vec![2], crl: Some(vec![3]) }
                 .encode()
                 .unwrap(),
-            JoinResponse::Refused(JoinRefusal::WrongName { invited }).encode().unwrap(),
+            CredentialResponse::Refused(JoinRefusal::WrongName { invited }).encode().unwrap(),
         ];
         bolero::check!().for_each(|bytes: &[u8]| {
             for input in fuzz::raw_and_mutated(&samples, bytes) {
-                if let Some(request) = JoinRequest::decode(&input) {
-                    assert_eq!(JoinRequest::decode(&request.encode().unwrap()), Some(request));
+                if let Some(request) = CredentialRequest::decode(&input) {
+                    assert_eq!(
+                        CredentialRequest::decode(&request.encode().unwrap()),
+                        Some(request)
+                    );
                 }
-                if let Some(response) = JoinResponse::decode(&input) {
-                    assert_eq!(JoinResponse::decode(&response.encode().unwrap()), Some(response));
+                if let Some(response) = CredentialResponse::decode(&input) {
+                    assert_eq!(
+                        CredentialResponse::decode(&response.encode().unwrap()),
+                        Some(response)
+                    );
                 }
             }
         });

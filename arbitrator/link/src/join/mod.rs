@@ -20,7 +20,7 @@ pub(crate) mod server;
 mod setup;
 
 pub use client::{JoinError, PendingKey, fetch_crl, fetch_setup, join, renew_certificate};
-pub use message::{JoinRequest, JoinResponse};
+pub use message::{CredentialRequest, CredentialResponse};
 pub use setup::Invitation;
 
 pub use crate::alpn::JOIN_ALPN;

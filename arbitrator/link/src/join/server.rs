@@ -1,7 +1,8 @@
 //! The server side of joins and renewals. A connection carries one request and one response.
 //!
-//! Clients without a certificate cannot lock others out. A client takes a slot at the authority
-//! only after its request has been read. If too many clients stay silent, the oldest is dropped.
+//! Clients without a certificate cannot lock others out by staying silent. A client counts against
+//! `MAX_CONCURRENT_JOINS` only after its request has been read. If too many clients have sent
+//! nothing, the oldest of them is dropped.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -13,7 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::setup;
-use super::{JoinRefusal, JoinRequest, JoinResponse};
+use super::{CredentialRequest, CredentialResponse, JoinRefusal};
 use crate::counters::Counters;
 use crate::error::Refusal;
 use crate::limits::{
@@ -112,9 +113,9 @@ async fn respond(
         handle_request(&services, client_cert.as_ref(), &bytes)
     })
     .await
-    .unwrap_or(Some(JoinResponse::Refused(JoinRefusal::Internal)));
-    // Close without a response. The client treats any response as final, but tries the next address
-    // after a close.
+    .unwrap_or(Some(CredentialResponse::Refused(JoinRefusal::Internal)));
+    // If this member cannot serve the request, close without a response. The client treats any
+    // response as final, but tries the next address after a close.
     let Some(response) = response else {
         let refusal = Refusal::JoinNotServed;
         counters.count_refusal(refusal);
@@ -122,7 +123,7 @@ async fn respond(
         return None;
     };
     Counters::increment(counter_for_response(&response, counters));
-    if let JoinResponse::Refused(refusal) = &response {
+    if let CredentialResponse::Refused(refusal) = &response {
         tracing::warn!(remote = %conn.remote_address(), %refusal, "join refused");
     }
     send.write_all(&response.encode()?).await.ok()?;
@@ -134,37 +135,45 @@ fn handle_request(
     services: &JoinServices,
     client_cert: Option<&CertInfo>,
     bytes: &[u8],
-) -> Option<JoinResponse> {
+) -> Option<CredentialResponse> {
     let ca = services.ca.as_deref();
-    let granted = match (JoinRequest::decode(bytes), client_cert) {
+    let granted = match (CredentialRequest::decode(bytes), client_cert) {
         (None, _) => Err(JoinRefusal::BadRequest),
-        (Some(JoinRequest::FetchSetup(id)), _) => {
+        (Some(CredentialRequest::FetchSetup(id)), _) => {
             let claimed = setup::claim_setup(services.invitations_dir.as_ref()?, &id)?;
-            return Some(claimed.map_or_else(JoinResponse::Refused, JoinResponse::Setup));
+            return Some(
+                claimed.map_or_else(CredentialResponse::Refused, CredentialResponse::Setup),
+            );
         }
-        (Some(JoinRequest::Join { identity, secret, csr }), _) => {
+        (Some(CredentialRequest::Join { identity, secret, csr }), _) => {
             ca?.redeem_invitation(&secret, &identity, &csr)
         }
-        // The list is signed and public, and a member on it has no valid certificate to show.
-        (Some(JoinRequest::FetchCrl), _) => match ca?.current_crl() {
-            Ok(crl) => return Some(JoinResponse::Crl(crl)),
+        // No client certificate is required: the CRL is signed and public, and a revoked member has
+        // no valid certificate to show.
+        (Some(CredentialRequest::FetchCrl), _) => match ca?.current_crl() {
+            Ok(crl) => return Some(CredentialResponse::Crl(crl)),
             Err(_) => Err(JoinRefusal::Internal),
         },
-        (Some(JoinRequest::Renew { .. }), None) => Err(JoinRefusal::NoCertificate),
-        (Some(JoinRequest::Renew { csr }), Some(client_cert)) => {
+        (Some(CredentialRequest::Renew { .. }), None) => Err(JoinRefusal::NoCertificate),
+        (Some(CredentialRequest::Renew { csr }), Some(client_cert)) => {
             ca?.renew_certificate(client_cert, &csr)
         }
     };
     Some(match granted {
-        Ok(CertificateGrant { cert, ca, crl }) => JoinResponse::Granted { cert, ca, crl },
-        Err(refusal) => JoinResponse::Refused(refusal),
+        Ok(CertificateGrant { cert, ca, crl }) => CredentialResponse::Granted { cert, ca, crl },
+        Err(refusal) => CredentialResponse::Refused(refusal),
     })
 }
 
-fn counter_for_response<'a>(response: &JoinResponse, counters: &'a Counters) -> &'a AtomicU64 {
+fn counter_for_response<'a>(
+    response: &CredentialResponse,
+    counters: &'a Counters,
+) -> &'a AtomicU64 {
     match response {
-        JoinResponse::Granted { .. } | JoinResponse::Setup(_) => &counters.joins_granted,
-        JoinResponse::Crl(_) => &counters.crls_served,
-        JoinResponse::Refused(_) => &counters.joins_refused,
+        CredentialResponse::Granted { .. } | CredentialResponse::Setup(_) => {
+            &counters.joins_granted
+        }
+        CredentialResponse::Crl(_) => &counters.crls_served,
+        CredentialResponse::Refused(_) => &counters.joins_refused,
     }
 }

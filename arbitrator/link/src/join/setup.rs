@@ -30,8 +30,8 @@ const INVITATION_PREFIX: &str = "tierce2-";
 /// Leaves room for the authentication tag and the message's own fields.
 const MAX_SETUP_BYTES: usize = MAX_JOIN_MESSAGE_BYTES - 64;
 
-/// A join string that unlocks a whole set-up. Its text form has the prefix `tierce2-` instead of
-/// `tierce1-`.
+/// A join string with which a machine fetches its configuration, keys and certificate. Its text
+/// form has the prefix `tierce2-` instead of `tierce1-`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Invitation(pub JoinString);
 
@@ -148,7 +148,7 @@ fn claim_setup_in_dir(dir: &Path, id: &[u8; 32]) -> Option<Result<Vec<u8>, JoinR
     if unix_time().as_secs() >= u64::from_be_bytes(*expires_at) {
         return Some(Err(JoinRefusal::Expired));
     }
-    // Of two requests at once, only one can rename the file.
+    // The rename claims the invitation atomically: of two concurrent requests, only one succeeds.
     if fs::rename(&unused_path, &used_path).is_err() {
         return Some(Err(if used_path.exists() {
             JoinRefusal::AlreadyUsed

@@ -1,9 +1,9 @@
 //! Admission and dispatch of incoming connections.
 //!
-//! An unauthenticated client costs one rate-limit token and one of a bounded number of open
-//! handshakes. Beyond those limits it is ignored. Above a lower threshold, it must first validate
-//! its address. After the handshake, the server name and the client certificate must name the same
-//! tenant. The connection is then dispatched by its ALPN protocol.
+//! New handshakes are limited in rate and in how many may be open at once. A client beyond either
+//! limit is ignored. From `ADDRESS_VALIDATION_THRESHOLD` open handshakes on, a client must first
+//! prove that it owns its address. After the handshake, the server name and the client certificate
+//! must name the same tenant. The connection is then dispatched by its ALPN protocol.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -150,7 +150,8 @@ async fn accept_and_serve(
             server::serve_connection(quic, services, client_cert, queue, &inner.counters).await;
             Ok(())
         }
-        // The client is unauthenticated, so it counts as an open handshake until it is done.
+        // Keep `guard` here: the client is unauthenticated, so it counts as an open handshake until
+        // the exchange ends.
         ConnectionKind::CrlExchange { tls } => {
             crl_exchange::serve_connection(inner, quic, tls).await;
             Ok(())
@@ -241,7 +242,8 @@ fn authorize_connection(
     {
         return Err((Refusal::TenantMismatch, Some(info.identity.clone())));
     }
-    // The nodes of a removed site still talk to each other.
+    // The local member's own name never counts as removed, because the nodes of a removed site must
+    // still reach each other.
     let is_removed = |name: &Name| {
         *name != tls.local_cert.identity.name
             && lock(&inner.removed_members).get(&tenant).is_some_and(|names| names.contains(name))
@@ -310,7 +312,8 @@ pub(super) fn peer_certificate_der(quic: &quinn::Connection) -> Option<Certifica
     chain.into_iter().next()
 }
 
-/// Reads the dialler's hello. The reply is sent only if the connection is adopted.
+/// Reads the dialler's hello and tries to make this the peer's current connection. The dialler gets
+/// a reply only if that succeeds.
 async fn accept_hello(
     inner: &Arc<LinkState>,
     quic: &quinn::Connection,

@@ -102,8 +102,9 @@ pub(super) async fn read_hello(recv: &mut RecvStream) -> Option<(Hello, FrameDec
     }
 }
 
-/// Starts the tasks of an adopted connection. Do not await between the adoption and this call. A
-/// caller that is cancelled there would leave a connection that nobody reads or releases.
+/// Starts the tasks of a connection that `adopt_connection` has accepted. Do not await between the
+/// two calls: a caller that is cancelled there would leave a connection that nobody reads or
+/// releases.
 pub(super) fn spawn_io_tasks(
     inner: &Arc<LinkState>,
     conn: Arc<PeerConnection>,
@@ -175,7 +176,8 @@ async fn write_frames(
     loop {
         let next = tokio::select! {
             next = frame_rx.recv() => next,
-            // An idle writer must not keep an ended connection's memory.
+            // Stop when the connection closes. Otherwise this task would wait for a frame for ever
+            // and keep the connection's memory allocated.
             _ = conn.quic.closed() => None,
         };
         let Some(frame) = next else { break };
@@ -233,8 +235,9 @@ async fn read_frames(
             Counters::add(&counters.frame_bytes_in, len);
         }
         match recv.read_chunk(STREAM_RECEIVE_WINDOW as usize, true).await {
-            // Check the memory budget here: the member never sees an incomplete frame, and the
-            // buffer can double with each chunk.
+            // Check that the tenant's memory budget allows the buffer to double, as the next chunk
+            // may make it do. The member's task cannot check this, because it sees only complete
+            // frames.
             Ok(Some(_)) if !account.check_room_for(decoder.buffered_len()) => {
                 return conn.close(DownReason::TransportError, Refusal::TooManyConnections);
             }

@@ -1,9 +1,10 @@
 //! Propagates the certificate revocation list (CRL) from member to member.
 //!
-//! When a dial fails because either side has revoked the other, the dialler connects once more and
-//! the two swap their lists. The dialler shows no certificate and accepts a revoked one. That is
-//! safe because the authority's signature makes a list valid, whoever delivers it. Sites dial all
-//! members, so the list reaches every member that can talk to one that has it.
+//! When a dial fails because either side's CRL revokes the other side, the dialler connects once
+//! more and the two swap their CRLs. On that connection, the dialler shows no certificate and
+//! accepts a revoked server certificate. This is safe, because a CRL is trusted for the authority's
+//! signature, whoever delivers it. Sites dial all members, so the CRL spreads to every member that
+//! can reach a member that has it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -71,7 +72,8 @@ pub(super) async fn serve_connection(
     conn.close(Refusal::ProtocolViolation.close_code(), b"this connection carries one request");
 }
 
-/// Stores and enforces a list, if the authority has signed it and it is newer.
+/// Stores and enforces `peer_crl`, if the authority has signed it and it is newer than the local
+/// CRL.
 async fn apply_peer_crl(inner: &LinkState, tls: Arc<TenantTls>, peer_crl: Vec<u8>) {
     if peer_crl.is_empty() || peer_crl == local_crl_der(&tls) {
         return;

@@ -43,8 +43,8 @@ pub(super) fn start_dialler(
     })
 }
 
-/// Closes the connections of silent peers, whichever side dialled. The accepting side must stop
-/// sending to a dead connection too, and this makes room for the peer's next dial.
+/// Closes the connections of silent peers, whichever side dialled. The accepting side needs this
+/// too, to stop sending on a dead connection and to make room for the peer's next dial.
 pub(super) async fn liveness_loop(inner: Arc<LinkState>) {
     let dead_after = inner.settings.dead_after;
     let period = (dead_after / 4).clamp(Duration::from_millis(5), Duration::from_millis(500));
@@ -74,9 +74,10 @@ pub(super) async fn liveness_loop(inner: Arc<LinkState>) {
     }
 }
 
-/// Counts the sent frames that a live peer must acknowledge. Acknowledgements do not count, because
-/// a peer that pings rarely owes nothing between two pings. Control frames count, because they may
-/// be all that is resent after an outage. Frames that answer the peer's own sending do not matter.
+/// Counts the sent frames that a live peer must acknowledge. Sent acknowledgements are left out,
+/// because the peer does not answer them. So are other frames that only respond to the peer's
+/// traffic. Handshake and connection ID frames count, because they may be the only frames that QUIC
+/// resends after an outage.
 fn count_ack_eliciting_frames(sent: &quinn::FrameStats) -> u64 {
     let handshake_done = u64::from(sent.handshake_done);
     sent.ping + sent.datagram + sent.stream + sent.crypto + sent.new_connection_id + handshake_done
@@ -123,7 +124,7 @@ async fn dial_loop(inner: Arc<LinkState>, spec: PeerSpec, changed: Arc<Notify>) 
     }
 }
 
-/// A connection that the peer dialled counts too.
+/// Returns once there is no connection to the peer, whichever side dialled it.
 async fn wait_until_disconnected(inner: &LinkState, spec: &PeerSpec, changed: &Notify) {
     let peer = &spec.identity;
     while inner.connection_to(&peer.tenant, &peer.name).is_some() {
@@ -164,8 +165,9 @@ impl Backoff {
         self.current_step = self.min;
     }
 
-    /// A random time between half the step and the whole step. So members that lost the same peer
-    /// together do not redial together.
+    /// Returns a random delay between half and all of the current step, but at least `min`, and
+    /// doubles the step up to `max`. The jitter keeps members that lost the same peer from
+    /// redialling together.
     fn next_delay(&mut self) -> Duration {
         let step = self.current_step;
         self.current_step = (step * 2).min(self.max);

@@ -6,8 +6,9 @@
 //! that it accepted. From these, [`choose_connection`] makes the same choice at both ends:
 //! 1. If the peer has restarted, its new connection wins, because the old one is dead.
 //! 2. Of two dials by the same side, the later one wins.
-//! 3. Of two dials by different sides, the one by the smaller name wins. But if the other side had
-//!    accepted that one before it dialled, it has dropped it since, and its own dial wins.
+//! 3. Of two dials by different sides, the dial by the member whose name sorts first wins. The
+//!    exception is when the other member dialled after it had accepted that connection. It must
+//!    then have dropped the connection, so its own dial wins.
 
 use bytes::Bytes;
 
@@ -18,7 +19,8 @@ use crate::limits::MAX_HELLO_BYTES;
 const MAGIC: [u8; 4] = *b"TRCE";
 const HELLO_BODY_BYTES: usize = 4 + 4 * 8;
 
-/// Random for each link, so that a peer can distinguish a restart from a reconnection.
+/// Chosen at random each time a link is bound, so that a peer can distinguish a restart from a
+/// reconnection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct IncarnationId(pub(super) u64);
 
@@ -81,8 +83,8 @@ pub(super) struct ConnectionOrigin {
     pub(super) dialled_locally: bool,
     pub(super) peer_incarnation: IncarnationId,
     pub(super) dial_seq: DialSeq,
-    /// For an incoming connection: the latest dial of this incarnation that the peer had accepted
-    /// before it dialled. Otherwise zero.
+    /// For an incoming connection, the latest of this process's dials that the peer had accepted
+    /// before it dialled. Zero if there is none, and for an outgoing connection.
     pub(super) last_accepted_by_peer: DialSeq,
 }
 
@@ -191,11 +193,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn hello_round_trips(run: u64, dial: u64, had_run: u64, had: u64) {
+        fn hello_round_trips(
+            incarnation: u64,
+            dial: u64,
+            accepted_incarnation: u64,
+            accepted_dial: u64,
+        ) {
             let hello = Hello {
-                incarnation: IncarnationId(run),
+                incarnation: IncarnationId(incarnation),
                 dial_seq: DialSeq(dial),
-                last_accepted: AcceptedDial { incarnation: IncarnationId(had_run), dial_seq: DialSeq(had) },
+                last_accepted: AcceptedDial {
+                    incarnation: IncarnationId(accepted_incarnation),
+                    dial_seq: DialSeq(accepted_dial),
+                },
             };
             let frame = hello.encode_frame();
             prop_assert_eq!(&frame[..4], &(HELLO_BODY_BYTES as u32).to_be_bytes());

@@ -20,8 +20,9 @@ impl LivenessTracker {
         self.unanswered_since = self.unanswered_since.map(|since| since + stall);
     }
 
-    /// `sent` is the running total of ack-eliciting frames, and `received` that of packets. Any
-    /// received packet restarts the timeout.
+    /// Returns true if sent frames have gone unanswered for `dead_after`. Any received packet
+    /// counts as an answer. `sent` is the running total of frames that the peer must acknowledge,
+    /// and `received` is the running total of received packets.
     pub(super) fn check_dead(
         &mut self,
         now: Instant,

@@ -1,9 +1,10 @@
-//! Connections between members: one socket, many tenants, one connection per pair.
+//! Connections between members. One UDP socket serves many tenants, and each pair of members shares
+//! one connection.
 //!
-//! A daemon binds a [`Link`], adds tenants (one member's directory each) and registers the peers to
-//! dial. It then reads one bounded queue of [`LinkEvent`]s. A site dials its arbitrators and the
-//! other sites. An arbitrator dials nobody. The link dials and redials even when it has nothing to
-//! send, because noticing a lost connection only when a renewal is due is too late.
+//! A daemon binds a [`Link`], adds tenants (each with a directory of member credentials) and
+//! registers the peers to dial. It then reads one bounded queue of [`LinkEvent`]s. A site dials its
+//! arbitrators and the other sites. An arbitrator dials nobody. The link redials even when it has
+//! nothing to send, so that a connection is ready when the next lease renewal is due.
 //!
 //! Flow: `transport` (quinn's settings) → `accept` (authenticates or refuses clients) and `dial`
 //! (connects to addresses) → `hello` (chooses which connection stays) → `state` (peer table) →
@@ -56,8 +57,8 @@ use crate::tls::{self, TenantTable, TenantTls};
 
 use state::LinkState;
 
-/// The protocol that a node offers while another one acts for its site. A dialler that gets it
-/// tries the next address at once.
+/// The protocol that a node offers while another node is its site's active node. A dialler that
+/// negotiates this protocol closes the connection and continues with the site's other addresses.
 pub(crate) const STANDBY_ALPN: &[u8] = b"tierce-standby/1";
 
 /// Never reused within one link.
@@ -144,8 +145,6 @@ impl fmt::Debug for Link {
         f.debug_struct("Link").field("addr", &self.local_addr()).finish_non_exhaustive()
     }
 }
-
-// --- the link and its tenants ---------------------------------------------------------------
 
 impl Link {
     /// Binds the socket and starts accepting connections. Must be called within a tokio runtime.
@@ -327,8 +326,9 @@ impl Link {
         self.inner.close_untrusted_connections(tenant);
     }
 
-    /// Sets the members that the tenant's ledger has removed. They get no certificate, report or
-    /// verdict. They can still connect, to learn of their removal or to be admitted again.
+    /// Sets the members that the tenant's ledger has removed. Their requests for certificates,
+    /// reports and verdicts are refused. They can still open member connections, to learn of their
+    /// removal or to be admitted again.
     pub fn set_removed_members(&self, tenant: &Tenant, names: Vec<Name>) {
         lock(&self.inner.removed_members).insert(tenant.clone(), names);
     }
@@ -356,7 +356,8 @@ impl Link {
         Ok(())
     }
 
-    /// Serves the encrypted set-ups stored in `dir`. Only the first call has an effect.
+    /// Lets invited machines fetch the encrypted set-up that `dir` holds for their invitation. Only
+    /// the first call has an effect.
     pub fn serve_invitations(&self, dir: &Path) {
         let _ = self.inner.invitations_dir.set(dir.to_owned());
     }
@@ -377,8 +378,6 @@ impl Link {
         let _ = self.inner.relay_socket_path.set(socket.to_owned());
     }
 }
-
-// --- peers ----------------------------------------------------------------------------------
 
 impl Link {
     /// Dials a peer from now on, and again whenever it is lost. Registering again replaces the

@@ -1,8 +1,9 @@
 //! The link's socket, with a rate limit for each connection.
 //!
-//! Each packet of a flood costs a decryption, even if the quota drops it afterwards, and all other
-//! packets wait for that. So a connection's packets beyond [`MAX_PACKETS_PER_SECOND`] are dropped
-//! before decryption. QUIC retransmits those that matter.
+//! A tenant's quota applies only after decryption, so a flood would still cost one decryption per
+//! packet and delay all other connections. This socket therefore drops a connection's packets
+//! beyond [`MAX_PACKETS_PER_SECOND`] before decryption. QUIC retransmits any stream data that is
+//! lost this way.
 
 use std::collections::HashMap;
 use std::io::{self, IoSliceMut};
@@ -28,7 +29,7 @@ pub(super) struct RateLimitedSocket {
 }
 
 /// Identifies a connection from its packets: the sender's address, and the connection ID that this
-/// process chose (RFC 9000, 17.3.1). Handshakes have no ID yet.
+/// process chose (RFC 9000, 17.3.1). For handshake packets, `connection_id` is all zeros.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct SenderKey {
     addr: SocketAddr,
@@ -90,7 +91,8 @@ impl AsyncUdpSocket for RateLimitedSocket {
         let received = ready!(self.socket.poll_recv(cx, bufs, meta))?;
         let (now, mut limiter) = (Instant::now(), lock(&self.limiter));
         for (meta, buf) in meta[..received].iter_mut().zip(bufs) {
-            // Packets that the kernel has coalesced come from one socket. Charge all to the first.
+            // One buffer may hold several packets that the kernel has coalesced. They share a
+            // source address, so all are charged to the connection of the first packet.
             let packets = meta.len.div_ceil(meta.stride.max(1));
             let from = sender_key(meta.addr, &buf[..meta.len]);
             if !limiter.admit_packets(now, from, packets as u32) {

@@ -1,7 +1,7 @@
 //! The state that all tasks of a link share, including the table of connected peers.
 //!
-//! A change that the daemon must learn of is made together with its event. The code first reserves
-//! room in the queue. It then changes the table and queues the event under one lock. So events
+//! The peer table and the `Up` and `Down` events change together. The code first reserves room in
+//! the event queue, and then updates the table and queues the event under one lock. So events
 //! arrive in the order of the changes, and a `Down` never refers to a connection that has been
 //! replaced.
 
@@ -27,7 +27,8 @@ use crate::identity::{Identity, Name, Tenant};
 use crate::join::server::JoinQueue;
 use crate::lease::LeaseQueryHandler;
 use crate::limits::{
-    MAX_CONCURRENT_DIALS, MAX_CONCURRENT_REPORTS, MAX_CONCURRENT_VERDICTS, MAX_FOLLOWERS, Settings,
+    MAX_CONCURRENT_DIALS, MAX_CONCURRENT_REPORTS, MAX_CONCURRENT_VERDICTS,
+    MAX_FOLLOWER_CONNECTIONS, Settings,
 };
 use crate::pki::{Ca, is_signed_by};
 use crate::report::ReportProvider;
@@ -61,7 +62,8 @@ pub(super) struct LinkState {
     pub(super) open_handshakes: Arc<AtomicUsize>,
     pub(super) dial_transport: Arc<TransportConfig>,
     pub(super) background_tasks: Mutex<Vec<AbortHandle>>,
-    /// The runtime that the link was bound in; diallers run there, whoever registers them.
+    /// The runtime in which the link was bound. Dialling tasks are spawned on it, so that any
+    /// thread can add a peer.
     pub(super) runtime: Handle,
     peers: Mutex<HashMap<Tenant, HashMap<Name, PeerEntry>>>,
     next_conn_id: AtomicU64,
@@ -129,7 +131,7 @@ impl LinkState {
             lease_handler: OnceLock::new(),
             relay_socket_path: OnceLock::new(),
             invitations_dir: OnceLock::new(),
-            follower_permits: Semaphore::new(MAX_FOLLOWERS),
+            follower_permits: Semaphore::new(MAX_FOLLOWER_CONNECTIONS),
             dial_permits: Semaphore::new(MAX_CONCURRENT_DIALS),
             open_handshakes: Arc::default(),
             background_tasks: Mutex::default(),
@@ -158,8 +160,6 @@ impl LinkState {
     }
 }
 
-// --- connection lifecycle --- ----------------------------------------------------------------
-
 impl LinkState {
     /// Makes `conn` the peer's current connection and emits `Up`, unless revocation, the quota or a
     /// better connection prevents it.
@@ -171,8 +171,9 @@ impl LinkState {
         let event_permit = self.events.reserve().await.map_err(|_| Refusal::Shutdown)?;
         let peer = &conn.peer_cert.identity;
         let mut peers = lock(&self.peers);
-        // The handshake may have begun before a revocation. `close_revoked_connections` takes the
-        // same lock.
+        // Check revocation again, because the CRL may have changed since the handshake.
+        // `close_revoked_connections` also locks `peers`, so it cannot miss a connection that
+        // passes this check.
         let tenant_tls = self.tenants.get(&peer.tenant).ok_or(Refusal::UnknownTenant)?;
         if tenant_tls.revokes(&conn.peer_cert) {
             return Err(Refusal::Revoked);
@@ -202,8 +203,9 @@ impl LinkState {
             };
         }
         if let Some(old) = entry.connection.replace(conn.clone()) {
-            // When two dials cross, the peer uses the old connection until it gets our answer on
-            // the new one. Closing the old one now would leave it briefly without any.
+            // When both sides dial at once, the peer uses the old connection until it gets our
+            // hello on the new one. Delay the close in that case, so that the peer is never without
+            // a connection.
             let crossed = !conn.origin.dialled_locally
                 && old.origin.dialled_locally
                 && old.origin.peer_incarnation == conn.origin.peer_incarnation;
@@ -265,8 +267,6 @@ impl LinkState {
     }
 }
 
-// --- diallers -------------------------------------------------------------------------------
-
 impl LinkState {
     /// `spawn` starts the dialler. Its argument is notified whenever the peer connects or
     /// disconnects.
@@ -317,8 +317,6 @@ impl LinkState {
         })
     }
 }
-
-// --- teardown -------------------------------------------------------------------------------
 
 impl LinkState {
     pub(super) fn disconnect_tenant(&self, tenant: &Tenant) {
@@ -378,16 +376,17 @@ impl LinkState {
             entry.disconnect(DownReason::Shutdown, Refusal::Shutdown);
         }
         drop(peers);
-        // A closing endpoint would answer new clients as if it had no free connections. Without an
-        // answer, they retry until the next owner of the port answers.
+        // Stop answering handshakes first, because a closing endpoint refuses clients as if it had
+        // too many connections. Clients that get no answer retry until the next process on this
+        // port answers.
         self.endpoint.set_server_config(None);
         self.endpoint.close(Refusal::Shutdown.close_code(), reason.as_bytes());
     }
 }
 
 impl PeerEntry {
-    /// Also aborts the dialler. Returns true if the entry must be kept until its connection is
-    /// released.
+    /// Closes the connection and aborts the dialler. Returns true if there is a connection, in
+    /// which case the caller must keep the entry for `release_connection`.
     fn disconnect(&mut self, reason: DownReason, refusal: Refusal) -> bool {
         if let Some(dialler) = self.dialler.take() {
             dialler.abort();

@@ -20,8 +20,9 @@ pub(super) fn transport_config(settings: &Settings, is_dialler: bool) -> Arc<Tra
     let mut config = TransportConfig::default();
     config
         .max_concurrent_uni_streams(VarInt::from_u32(1))
-        // Request protocols such as join need one. On a member connection it is never read, and
-        // costs at most one stream window.
+        // The accepting side allows one bidirectional stream, for request protocols such as join.
+        // On a member connection that stream is never read, so a peer can fill at most one receive
+        // window with it.
         .max_concurrent_bidi_streams(VarInt::from_u32(u32::from(!is_dialler)))
         .stream_receive_window(VarInt::from_u32(STREAM_RECEIVE_WINDOW))
         .receive_window(VarInt::from_u32(CONNECTION_RECEIVE_WINDOW))

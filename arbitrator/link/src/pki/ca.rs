@@ -86,7 +86,7 @@ pub struct IssuedCertInfo {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum InviteState {
+pub enum InvitationState {
     Open,
     /// Redeemed, or cancelled because the member was revoked.
     Used,
@@ -94,10 +94,10 @@ pub enum InviteState {
 }
 
 #[derive(Debug, Clone)]
-pub struct InviteInfo {
+pub struct InvitationInfo {
     pub identity: Identity,
     pub expires_at: SystemTime,
-    pub state: InviteState,
+    pub state: InvitationState,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -105,10 +105,8 @@ pub struct CaInventory {
     /// Oldest first, including expired and revoked certificates.
     pub certificates: Vec<IssuedCertInfo>,
     /// Oldest first, including used and expired invitations.
-    pub invites: Vec<InviteInfo>,
+    pub invitations: Vec<InvitationInfo>,
 }
-
-// --- creating and opening -------------------------------------------------------------------
 
 impl Ca {
     /// Generates a key and a self-signed certificate in `dir`, which is created if necessary.
@@ -189,8 +187,6 @@ impl Ca {
         certificate_pem(&self.cert_der)
     }
 }
-
-// --- issuing --------------------------------------------------------------------------------
 
 impl Ca {
     /// Generates the member's key on this machine, and records the certificate in the ledger.
@@ -307,8 +303,6 @@ impl Ca {
     }
 }
 
-// --- inviting and joining -------------------------------------------------------------------
-
 impl Ca {
     /// The returned join string holds the only copy of the secret; the ledger stores its hash.
     ///
@@ -367,7 +361,8 @@ impl Ca {
         let request = parse_csr(csr)?;
         let mut ledger = self.open_ledger().map_err(log_internal_error)?;
         let hash = secret_hash_hex(&secret.0);
-        let (invited, expires) = find_invite(&ledger, &hash).ok_or(JoinRefusal::UnknownSecret)?;
+        let (invited, expires) =
+            find_invitation(&ledger, &hash).ok_or(JoinRefusal::UnknownSecret)?;
         let now = unix_now();
         if ledger.is_invitation_used(&hash) {
             return Err(JoinRefusal::AlreadyUsed);
@@ -442,7 +437,7 @@ impl Ca {
 
 /// Compares all hashes in constant time, so that timing reveals nothing about the secret. Returns
 /// the invited identity and the expiry in Unix seconds.
-fn find_invite(ledger: &CaLedger, hash: &str) -> Option<(Identity, u64)> {
+fn find_invitation(ledger: &CaLedger, hash: &str) -> Option<(Identity, u64)> {
     let mut found = None;
     for entry in &ledger.entries {
         let CaLedgerEntry::Invited { identity, hash: stored_hash, expires, .. } = entry else {
@@ -467,8 +462,6 @@ fn log_internal_error(error: PkiError) -> JoinRefusal {
     tracing::error!(%error, "the certificate authority cannot serve a join");
     JoinRefusal::Internal
 }
-
-// --- revoking and listing -------------------------------------------------------------------
 
 impl Ca {
     /// Revokes certificates and writes the new list. Returns how many this call revoked. Members
@@ -516,8 +509,9 @@ impl Ca {
         Ok(revocations.len())
     }
 
-    /// Revokes the certificates of a member that was removed at `removed_at`, later renewals
-    /// included. Certificates that follow a later invitation or revocation of that name stay valid.
+    /// Revokes the certificates of a member that was removed at `removed_at`, including renewals
+    /// after that time. If the name was invited again or revoked after the removal, certificates
+    /// issued from then on stay valid, because they belong to a new member with the same name.
     ///
     /// # Errors
     ///
@@ -614,8 +608,8 @@ impl Ca {
     }
 
     /// Merges the revocations of the ledger, the authority's CRL and `member_crl`, and stores the
-    /// union in the first two. They differ after a crash between two writes, or after a restore
-    /// from backup.
+    /// union in the ledger and the authority's CRL. The three can differ after a crash between two
+    /// writes, or after a restore from backup.
     fn reconcile_revocations(
         &self,
         member_crl: Option<&Crl>,
@@ -653,8 +647,8 @@ impl Ca {
                 _ => None,
             })
             .collect();
-        // Entries are never removed, so their number is the list's number. The leading 1 keeps it
-        // positive and of one width.
+        // The CRL number must never decrease. The count of revocations serves, because none is ever
+        // removed. The leading byte 1 keeps the DER integer positive and of a fixed width.
         let mut number = vec![1];
         number.extend_from_slice(&(revoked_certs.len() as u64).to_be_bytes());
         let crl = CertificateRevocationListParams {
@@ -696,14 +690,14 @@ impl Ca {
                 }
                 CaLedgerEntry::Invited { identity, hash, expires, .. } => {
                     let state = if ledger.is_invitation_used(hash) {
-                        InviteState::Used
+                        InvitationState::Used
                     } else if now >= *expires {
-                        InviteState::Expired
+                        InvitationState::Expired
                     } else {
-                        InviteState::Open
+                        InvitationState::Open
                     };
                     let expires = UNIX_EPOCH + Duration::from_secs(*expires);
-                    listing.invites.push(InviteInfo {
+                    listing.invitations.push(InvitationInfo {
                         identity: identity.clone(),
                         expires_at: expires,
                         state,
@@ -747,8 +741,6 @@ fn ignore_invalid_crl(crl: Result<Option<Crl>, PkiError>) -> Result<Option<Crl>,
         crl => crl,
     }
 }
-
-// --- certificate parameters --- --------------------------------------------------------------
 
 const CA_NAME_PREFIX: &str = "Tierce CA of ";
 
@@ -807,7 +799,8 @@ fn certificate_matches_key(der: &[u8], key: &KeyPair) -> bool {
         .is_ok_and(|(_, cert)| cert.public_key().raw == key.subject_public_key_info())
 }
 
-/// 16 random bytes; the first is 0x40..=0x7f, so that DER keeps all of them as they are.
+/// Returns 16 random bytes, with the first in 0x40..=0x7f, so that the DER integer encoding neither
+/// strips nor adds a leading byte.
 fn random_serial() -> Result<Serial, PkiError> {
     let mut bytes = [0u8; 16];
     rand::fill(&mut bytes).map_err(PkiError::crypto_context("generating a serial number"))?;

@@ -114,8 +114,8 @@ pub struct CertInfo {
 }
 
 impl CertInfo {
-    /// Parses a certificate. `None` if it does not have our form. This does not check whether it
-    /// can be trusted; verifying the chain does that.
+    /// Returns `None` unless `der` is a certificate that names exactly one member identity. The
+    /// signature is not verified.
     pub fn from_der(der: &[u8]) -> Option<Self> {
         let (rest, cert) = X509Certificate::from_der(der).ok()?;
         if !rest.is_empty() {
@@ -148,8 +148,8 @@ impl CertInfo {
     }
 }
 
-/// The single identity that a certificate names. A certificate with two has none, because different
-/// readers could pick different ones.
+/// Returns the member identity in the certificate's subject alternative name. A certificate with
+/// several URIs yields `None`, because different readers could pick different ones.
 pub(crate) fn parse_identity(der: &[u8]) -> Option<Identity> {
     let (_, cert) = X509Certificate::from_der(der).ok()?;
     identity_from_san(&cert)

@@ -1,9 +1,10 @@
 //! The list of certificates that an authority has revoked.
 //!
-//! A list is trusted only after its signature has been checked against the tenant's authority. Only
-//! a list with all its entries and more can replace it. So neither someone who copies files nor an
-//! authority restored from a backup can undo a revocation. An old list stays in force. Its age is a
-//! reason to fetch a new one, not to stop a cluster.
+//! A list is trusted only after its signature has been checked against the tenant's authority. A
+//! member replaces its list only with one that keeps all entries and adds more, or that newly
+//! revokes the member itself. So neither a replayed old list nor an authority restored from a
+//! backup can undo a revocation. A list never expires, because its age alone must not stop a
+//! cluster.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,8 +1,8 @@
 //! The join string, which an operator copies to a new member so that it can request a certificate.
 //!
-//! It is `tierce1-` followed by a small record with a checksum, in base64url. The checksum tells a
-//! string that the clipboard cut short from one that is wrong. The decoder accepts any input and is
-//! bounded. `Debug` never shows the secret.
+//! The string is `tierce1-` followed by a small record and its checksum, in base64url. The checksum
+//! distinguishes a string that was damaged in copying from one with invalid content. The parser
+//! limits the length and never panics. `Debug` never shows the secret.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,8 +1,9 @@
 //! The authority's records: one JSON object per line. A line counts once it is appended and synced.
 //!
 //! Lines are never changed. A last line without a newline is a write that a crash interrupted. It
-//! was never acknowledged, so it is removed. No crash explains a damaged line before the end. The
-//! ledger is then rejected, because a lost "used" entry would let an invitation be used twice.
+//! was never acknowledged, so it is removed. A crash cannot damage any other line, so such damage
+//! makes opening the ledger fail. Skipping the line would be unsafe, because a lost "used" entry
+//! would let an invitation be used twice.
 
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
@@ -68,7 +69,8 @@ impl CaLedger {
             .open(&path)
             .map_err(path_context(&path))?;
         ensure_regular_file(&file).map_err(path_context(&path))?;
-        // The lock is released when the file is closed, after a few disk syncs at most.
+        // Waiting for the lock is acceptable, because a holder closes the file after a few disk
+        // syncs at most.
         file.lock().map_err(path_context(&path))?;
         let mut text = Vec::new();
         (&mut file)

@@ -134,14 +134,15 @@ pub(crate) fn write_member_credentials(
     write_file(CERT_FILE, cert_pem)?;
     write_file(KEY_FILE, key_pem)?;
     match store_crl_if_newer(dir, ca_der, crl_der) {
-        // The certificate is valid regardless. The next CRL fetch reports the missing revocations.
+        // A CRL that lacks known revocations is not stored, but the new certificate is still
+        // usable. The next CRL fetch reports the problem.
         Ok(_) | Err(PkiError::MissingRevocations { .. }) => Ok(()),
         Err(e) => Err(e),
     }
 }
 
-/// Returns true if the CRL was stored, which requires a valid signature and additional revocations.
-/// A `der` of `None` means that the authority claims to have revoked nothing.
+/// Stores the CRL `der` if the authority signed it and it adds revocations, and returns whether it
+/// was stored. A `der` of `None` means that the authority claims to have revoked nothing.
 pub(crate) fn store_crl_if_newer(
     dir: &Path,
     ca_der: &[u8],

@@ -24,8 +24,8 @@ mod ledger;
 mod member;
 
 pub use ca::{
-    Ca, CaInventory, CertificateGrant, InviteInfo, InviteState, IssuedCertInfo, IssuedCredentials,
-    RevocationTarget,
+    Ca, CaInventory, CertificateGrant, InvitationInfo, InvitationState, IssuedCertInfo,
+    IssuedCredentials, RevocationTarget,
 };
 pub(crate) use cert::parse_identity;
 pub use cert::{CertInfo, Fingerprint, Serial};

@@ -1,14 +1,14 @@
 //! Decides which half of a site continues when its nodes cannot reach each other.
 //!
 //! A site with an even number of votes may split into two rings, neither with a majority. Both ask
-//! the tenant's arbitrator. It decides for one ring at a time, for [`VERDICT_LEASE`], and any other
-//! ring of that site must wait until then. So a ring whose verdict is not renewed stops before
-//! another starts.
+//! the tenant's arbitrator. It grants one ring the right to continue for [`VERDICT_LEASE`], and
+//! denies all other rings of that site until the grant expires. So a ring whose grant is not
+//! renewed stops before another starts.
 //!
-//! The arbitrator counts from its answer. The asking node counts from before it asked, less an
-//! allowance for clock error ([`Verdict::valid_until`]). Verdicts are not stored on disk. So a
-//! restarted arbitrator gives no new verdict until any earlier one must have expired. It does renew
-//! the verdict of a ring that still has one.
+//! The arbitrator measures a grant's duration from its answer. The node measures it from before its
+//! request and subtracts a margin for clock drift ([`Verdict::valid_until`]), so the grant ends at
+//! the node first. Grants are not stored on disk. A restarted arbitrator therefore accepts only
+//! renewals until every earlier grant must have expired.
 //!
 //! Reading order: `tie_breaker` (the rule), `server`, `VerdictClient`.
 
@@ -56,8 +56,8 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Returns the local deadline of a grant, or `None` for a denial. The lease is shortened by 2
-    /// %, because this clock and the arbitrator's may each drift by 1 %.
+    /// Returns the local deadline of a grant, or `None` for a denial. The local clock and the
+    /// arbitrator's may each drift by 1 %, so the lease is shortened by 2 %.
     pub fn valid_until(self, requested_at: Duration) -> Option<Duration> {
         match self {
             Self::Granted(lease) => Some(requested_at + lease * 98 / 100),

@@ -25,8 +25,9 @@ impl TieBreaker {
         Self { startup_hold_until: now + VERDICT_LEASE, grants_by_site: HashMap::new() }
     }
 
-    /// A ring that renews a grant unknown to this process got it from the previous process. No
-    /// other ring can hold one, so the renewal is granted even before `startup_hold_until`.
+    /// Grants the request unless another ring of the site may hold a grant. Before
+    /// `startup_hold_until`, a site without a known grant can only renew. That is safe: a renewing
+    /// ring still holds the grant of the previous arbitrator process, so no other ring does.
     pub(crate) fn decide(
         &mut self,
         now: Instant,

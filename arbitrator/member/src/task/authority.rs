@@ -1,7 +1,8 @@
-//! A site moves the members to a new certificate authority (decision 0027).
+//! The protocol with which a site moves all members to a new certificate authority (decision 0027).
 //!
-//! Whoever has the old authority's key can show any certificate, so TLS proves nothing here. Each
-//! step carries a signature of its sender's key in the ledger (R21).
+//! The old authority's key may be stolen, and a thief could issue any certificate, so TLS does not
+//! prove who sent a message. Each message is therefore signed with its sender's signing key, and
+//! verified against that member's public key in the ledger (R21).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -21,8 +22,8 @@ use tokio::time::{sleep, timeout};
 use super::{MemberHandle, MemberTask, MemberUnavailable, TaskInput};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Rate limit: a migration costs a key generation and synced writes, and tenants share the
-/// arbitrator.
+/// Offers are rate-limited, because a migration costs a key generation and synced writes, which
+/// would slow the other tenants of an arbitrator.
 const MIN_OFFER_INTERVAL: Duration = Duration::from_secs(1);
 /// Old connections stay open this long after `Finish`, because they carry the last responses.
 const OLD_CONNECTION_LINGER: Duration = Duration::from_secs(1);
@@ -43,7 +44,8 @@ pub enum AuthorityStep {
     Finish,
 }
 
-/// The message is a predicate: callers put the member's name in front of it.
+/// The error text has no subject ("is not connected"), so callers put the member's name in front of
+/// it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthorityError {
     #[error("is not connected")]
@@ -54,7 +56,8 @@ pub enum AuthorityError {
     Refused(AuthorityRefusal),
 }
 
-/// The message is a predicate: callers put the member's name in front of it.
+/// The error text has no subject ("is busy with another offer"), so callers put the member's name
+/// in front of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum AuthorityRefusal {
     #[error("has several nodes, which need their certificates by hand")]
@@ -148,7 +151,7 @@ impl MemberTask {
     pub(super) fn handle_authority_input(&mut self, input: AuthorityInput) -> Option<()> {
         match input {
             AuthorityInput::RefuseOffers(reason) => {
-                self.authority_change.offer_refusal = Some(reason);
+                self.authority_migration.offer_refusal = Some(reason);
             }
             AuthorityInput::Request(to, step, reply) if to == self.member.settings().name => {
                 self.execute_authority_step(&to, step, |response| drop(reply.send(response)));
@@ -157,7 +160,7 @@ impl MemberTask {
                 let mut nonce = Nonce::default();
                 aws_lc_rs::rand::fill(&mut nonce).ok()?;
                 self.signed_frame_sender(&to, nonce)?(AuthorityMessage::Request(step))?;
-                self.authority_change.pending_requests.insert(to, PendingStep { nonce, reply });
+                self.authority_migration.pending_requests.insert(to, PendingStep { nonce, reply });
             }
         }
         Some(())
@@ -182,9 +185,9 @@ impl MemberTask {
                 Some(())
             }
             AuthorityMessage::Response(response)
-                if self.authority_change.pending_requests.get(from)?.nonce == nonce =>
+                if self.authority_migration.pending_requests.get(from)?.nonce == nonce =>
             {
-                self.authority_change.pending_requests.remove(from)?.reply.send(response).ok()
+                self.authority_migration.pending_requests.remove(from)?.reply.send(response).ok()
             }
             _ => None,
         }
@@ -197,7 +200,7 @@ impl MemberTask {
         reply: impl FnOnce(StepResponse) + Send + 'static,
     ) {
         let (link, tenant) = (self.link.clone(), self.identity.tenant.clone());
-        let state = &mut self.authority_change;
+        let state = &mut self.authority_migration;
         match step {
             AuthorityStep::Offer => reply(state.handle_offer(site)),
             AuthorityStep::Install { ca, cert } => {
@@ -261,7 +264,8 @@ impl AuthorityMigration {
         if let Some(reason) = &self.offer_refusal {
             return Err(reason.clone());
         }
-        // Two sites that offer at once must not each win a part of the members.
+        // An accepted offer blocks other sites for longer. Otherwise two sites that offer at once
+        // could each move some of the members to their own authority.
         let has_competing_offer =
             self.accepted_offer.as_ref().is_some_and(|offer| offer.site != *site);
         let min_interval =

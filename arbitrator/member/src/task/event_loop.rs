@@ -1,7 +1,8 @@
 //! The loop of a member's task.
 //!
-//! All tenants of an arbitrator share one thread, and a signature check takes about 0.05 ms. So a
-//! tenant yields after each step with a check. A step that may need many runs on another thread.
+//! All tenants of an arbitrator share one thread, and verifying a signature takes about 0.05 ms. So
+//! an arbitrator's task yields after each step that verified one. A step that may have to verify
+//! many signatures is moved to a blocking thread.
 
 use tierce_link::memory::MemoryAccount;
 use tierce_link::{LinkEvent, Role};
@@ -10,7 +11,7 @@ use tierce_ticket::member::Input;
 use tierce_ticket::message::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{spawn_blocking, yield_now};
-use tokio::time::{Instant as Timer, sleep_until};
+use tokio::time::{Instant as TokioInstant, sleep_until};
 
 use super::{CLOSE_WRITE_ID, MAX_IDLE_SLEEP, MemberEvent, MemberTask, TaskInput};
 use crate::clocks;
@@ -19,8 +20,8 @@ use crate::journal::{JournalCompletion, JournalCompletions};
 /// Verifying this many signatures blocks the shared thread for about 3 ms.
 const MAX_INLINE_SIGNATURES: usize = 64;
 const SIGNATURE_BYTES: usize = 64;
-/// A snapshot is decoded in one step, so this multiple of its size must fit the memory budget
-/// beforehand.
+/// The assumed ratio of a snapshot's decoded size to its encoded size. Decoding cannot be
+/// interrupted, so the memory budget is checked beforehand with this estimate.
 const SNAPSHOT_EXPANSION_FACTOR: usize = 12;
 
 #[allow(clippy::large_enum_variant)] // one at a time, on the stack
@@ -65,9 +66,9 @@ impl MemberTask {
                 .time_until_next(now)
                 .unwrap_or(MAX_IDLE_SLEEP)
                 .min(MAX_IDLE_SLEEP);
-            let mut wake_at = Timer::now() + wait;
-            if let Some(pulse) = self.next_probe_at {
-                wake_at = wake_at.min(pulse);
+            let mut wake_at = TokioInstant::now() + wait;
+            if let Some(probe_at) = self.next_probe_at {
+                wake_at = wake_at.min(probe_at);
             }
             let work = tokio::select! {
                 biased;
@@ -125,8 +126,9 @@ impl MemberTask {
         drop(shutdown_reply);
     }
 
-    /// A message whose decoded form would exceed the tenant's memory budget is treated as lost. The
-    /// member does not stop, because the sender has not passed the gate yet (R20).
+    /// Returns false if the message carries a snapshot that would exceed the tenant's memory budget
+    /// once decoded. The caller drops such a message instead of stopping the member, because the
+    /// core has not yet checked that the sender is entitled to send it (R20).
     pub(super) fn has_memory_for(&self, message: &Message) -> bool {
         let snapshot = match message {
             Message::Ledger(LedgerMessage::SnapshotPart(part)) => part.total_bytes as usize,

@@ -1,7 +1,7 @@
 //! Connectivity reports: each member sends the list of its connected peers to the others.
 //!
-//! Otherwise status could not see a broken link between two other members, although it may prevent
-//! the next failover. These reports decide nothing.
+//! The reports let `tierce status` show a broken link between two other members, which may prevent
+//! the next failover. They are for display only and do not affect the protocol.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use super::{MemberHandle, MemberTask, TaskInput};
 
-const MAX_FRAME_BYTES: usize = 8 << 10;
+const MAX_LINKS_FRAME_BYTES: usize = 8 << 10;
 
 /// For each peer that has reported, the members that it is connected to.
 pub type PeerLinks = BTreeMap<MemberName, Vec<MemberName>>;
@@ -36,7 +36,8 @@ impl MemberTask {
         let frame = encode_frame(Channel::Links, &names).ok()?;
         for name in names {
             let to = Name::new(name.as_str()).ok()?;
-            // A failed send is harmless: the peer gets a new report when it reconnects.
+            // A failed send is ignored, because reports are only for display, and the peer gets a
+            // new one when it reconnects.
             let _ = self.link.send_frame(&self.identity.tenant, &to, frame.clone().into());
         }
         Some(())
@@ -44,9 +45,10 @@ impl MemberTask {
 
     /// Returns `None` if the frame was dropped as oversized or malformed.
     pub(super) fn handle_links_frame(&mut self, from: &MemberName, frame: &[u8]) -> Option<()> {
-        let frame = Some(frame).filter(|frame| frame.len() <= MAX_FRAME_BYTES)?;
+        let frame = Some(frame).filter(|frame| frame.len() <= MAX_LINKS_FRAME_BYTES)?;
         let names = postcard::from_bytes(frame).ok()?;
-        // A report that arrives after its connection has closed would never be removed.
+        // Ignore a report that arrives after its connection has closed, because only the `Down`
+        // event removes reports.
         if self.connected_peers.contains(from) {
             self.reported_links.insert(from.clone(), names);
         }

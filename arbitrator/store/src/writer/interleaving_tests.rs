@@ -22,11 +22,12 @@ const BATCHES_PER_CALLER: u64 = 4;
 const QUEUE_CAPACITY: usize = 3;
 /// Large, because stores keep their I/O buffers on the stack.
 const STACK_BYTES: usize = 512 << 10;
-/// Enough scheduling constraints to expose a bug that involves three threads.
+/// The bug depth for shuttle's probabilistic concurrency testing (PCT). It targets bugs that appear
+/// only if up to three pairs of events happen in a particular order.
 const PCT_DEPTH: usize = 3;
 
-/// Half of the iterations use the random scheduler, and half PCT. A failing schedule is printed for
-/// `shuttle::replay`.
+/// Half of the iterations use shuttle's `RandomScheduler`, and half its `PctScheduler`. A failing
+/// schedule is printed for `shuttle::replay`.
 fn explore_schedules(iterations: usize, scenario: impl Fn() + Clone + Send + Sync + 'static) {
     fn run(scheduler: impl Scheduler + 'static, scenario: impl Fn() + Send + Sync + 'static) {
         let mut config = Config::new();
@@ -156,7 +157,7 @@ fn every_accepted_batch_completes_in_order_after_being_written() {
                 let writer = Arc::clone(&writer);
                 s.spawn(move || {
                     (0..BATCHES_PER_CALLER)
-                        .for_each(|n| submit_with_retry(&writer, key, caller * 10 + n))
+                        .for_each(|n| submit_with_retry(&writer, key, caller * 10 + n));
                 });
             }
             drop(writer);
@@ -217,7 +218,8 @@ fn store_failure_is_permanent_and_isolated() {
                 for n in 0..BATCHES_PER_CALLER {
                     submit_with_retry(writer, bad, n);
                     submit_with_retry(writer, good, n);
-                    // A checkpoint needs the directory, an append only the file that is open.
+                    // Only a checkpoint can fail once the directory has been renamed, because it
+                    // creates a file. Appends use the file that is already open.
                     if n == 1 {
                         while writer.submit_checkpoint(bad, 100, build_batch(0)).is_err() {
                             thread::yield_now();
@@ -226,7 +228,7 @@ fn store_failure_is_permanent_and_isolated() {
                 }
             });
             s.spawn(move || {
-                (0..BATCHES_PER_CALLER).for_each(|n| submit_with_retry(writer, bad, 10 + n))
+                (0..BATCHES_PER_CALLER).for_each(|n| submit_with_retry(writer, bad, 10 + n));
             });
             s.spawn(move || std::fs::rename(path, moved_path).unwrap());
         });

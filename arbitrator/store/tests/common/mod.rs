@@ -59,7 +59,8 @@ fn item_number(record: &OwnedRecord) -> u64 {
     u64::from_le_bytes(record.payload[..8].try_into().unwrap())
 }
 
-/// Checks that recovered records are the workload without gap or change; returns the last number.
+/// Asserts that the records are consecutive, unchanged workload items, after an optional
+/// checkpoint. Returns the number of the last item.
 pub fn check_recovered(records: &[OwnedRecord]) -> u64 {
     let mut next = 1;
     for (index, record) in records.iter().enumerate() {
@@ -101,7 +102,8 @@ pub fn check_replay(store: &Store, last: u64) {
 
 const CHILD_DIR_ENV: &str = "TIERCE_STORE_TEST_CHILD";
 
-/// Returns `Some` only in a child started by `ChildProcess::start`. Such tests check this first.
+/// Returns the path that the parent passed to `ChildProcess::start`, or `None` in the parent. A
+/// test that spawns itself calls this first, to learn whether it is the child.
 pub fn child_dir() -> Option<PathBuf> {
     std::env::var_os(CHILD_DIR_ENV).map(PathBuf::from)
 }
@@ -155,7 +157,8 @@ pub struct ChildProcess {
 }
 
 impl ChildProcess {
-    /// Starts this test binary again with the one test `test`, which finds [`child_dir`] set.
+    /// Runs this test binary again, with only the test named `test`. In the child, [`child_dir`]
+    /// returns `dir`.
     pub fn start(test: &str, dir: &Path) -> ChildProcess {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args([test, "--exact", "--nocapture", "--test-threads=1"])
@@ -169,7 +172,7 @@ impl ChildProcess {
         ChildProcess { child, stdout: out, output: String::new() }
     }
 
-    /// Also returns if the child exits without printing such a line.
+    /// Blocks until the child prints a line that starts with `prefix`, or exits.
     pub fn wait_for_line(&mut self, prefix: &str) {
         loop {
             let mut line = String::new();

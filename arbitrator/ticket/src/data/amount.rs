@@ -75,8 +75,8 @@ impl std::str::FromStr for Amount {
 pub enum MaxLoss {
     /// A length of log. Zero makes commits wait for the standbys (D6).
     Log(Amount),
-    /// The writes of a period, measured on the primary's clock. The unit is that of the store's
-    /// offsets.
+    /// The writes of this much time, measured on the primary's clock. The `Unit` is that of the
+    /// store's offsets, in which losses are reported.
     Time(#[serde(deserialize_with = "crate::bounded::duration")] Duration, Unit),
 }
 

@@ -1,6 +1,7 @@
 //! Compares a copy with the primary's history, and decides whether it may be promoted.
 //!
-//! Nothing here reads a clock. So the gap of a standby does not grow after the primary has died.
+//! This module compares only offsets and reads no clock, so a standby's computed loss does not grow
+//! with the time since the primary died.
 
 use std::fmt;
 
@@ -251,7 +252,8 @@ impl ReplicationState {
             }
             Some(Lineage::Prefix { offset } | Lineage::Diverged { shared_offset: offset, .. }) => {
                 let loss = self.promotion_loss(name, offset);
-                // The only sign of a move between the nodes of a site is a demoted primary at that
+                // A planned move may lose nothing. A move between the nodes of one site does not
+                // change the ticket's holder, so it is recognized by a demoted primary at that
                 // site.
                 let is_same_site =
                     self.latest_fork().is_some_and(|head| head.copy.site() == name.site());

@@ -1,7 +1,7 @@
 //! Chooses what a machine does with its own copy. The model checker runs this same code.
 //!
-//! The manager works towards a goal. Its driver observes the store, asks for the next step, carries
-//! it out and reports the result. It observes the store again after each step that changes it.
+//! The manager does no I/O. Its caller observes the store, asks for the next step, carries it out
+//! and reports the result. After each step that changes the store, the caller observes it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,10 +49,10 @@ pub struct StoreObservation {
     pub system_id: String,
     /// The durable position, which survives a crash.
     pub position: Option<Position>,
-    /// Primary: the end of its log, if that is beyond the position.
+    /// Primary only: the end of its log, if that is beyond the durable `position`.
     #[serde(rename = "written")]
     pub written_offset: u64,
-    /// Primary: the offset that each connected standby has.
+    /// Primary only: the offset that each connected standby has reached.
     pub replicas: BTreeMap<CopyName, u64>,
     /// The standbys that commits wait for.
     pub synchronous: BTreeSet<CopyName>,
@@ -121,7 +121,7 @@ pub struct CopyContext<'a> {
     pub floor: u64,
 }
 
-/// One step. All but `Commit` are actions of the driver.
+/// One step towards the copy's desired state. The store's data driver executes all but `Commit`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum CopyStep {
     /// Sends an operation to the ledger.
@@ -153,9 +153,10 @@ pub struct CopyManager {
     pub rejoin_policy: RejoinPolicy,
     /// Included in the next report.
     pub driver_error: Option<Note>,
-    /// The result of a rewind or a seed, until the ledger has it.
+    /// The result of a rewind or a seed. It is cleared once a report with it is committed.
     pub rejoin_note: Option<Note>,
-    /// If true, no earlier operation can still take effect.
+    /// The last operation sent to the ledger was a report and is committed. That raised the copy's
+    /// revision, so no earlier operation can still take effect.
     last_op_committed: bool,
     /// Set when the store is found accepting writes without permission, until the ledger has the
     /// report.
@@ -163,7 +164,8 @@ pub struct CopyManager {
     sync_barrier: Option<SyncBarrier>,
 }
 
-/// A copy counts as synchronous only once it has all writes from before commits waited for it (D6).
+/// Writes that were acknowledged before commits began to wait for a standby may be missing there.
+/// The standby therefore counts as synchronous only once it has reached `offset` (D6).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct SyncBarrier {
     /// The standbys that commits are known to wait for.
@@ -195,7 +197,9 @@ impl CopyManager {
         self.standby_report_step(context).or_else(|| self.next_standby_step(context))
     }
 
-    /// Returns `None` if the ledger already has an identical report.
+    /// Returns `None` if the ledger already has an identical report and this manager's last
+    /// operation is known to be committed. Otherwise a report is due, which also invalidates any
+    /// earlier operation that is still in flight.
     pub fn standby_report_step(&self, context: &CopyContext<'_>) -> Option<CopyStep> {
         self.report_step(context, None)
     }
@@ -232,7 +236,8 @@ impl CopyManager {
         Some(steps)
     }
 
-    /// Call this before a step begins. If its end is never reported, it may still take effect.
+    /// Must be called before a step begins. A step that fails or times out may still take effect,
+    /// so the manager drops the assumptions that the step could invalidate.
     pub fn on_step_started(&mut self, step: &CopyStep) {
         match step {
             CopyStep::Commit(_) => self.last_op_committed = false,
@@ -279,8 +284,6 @@ impl CopyManager {
             report,
         }))
     }
-
-    // ----- the primary ---------------------------------------------------------------------
 
     /// Reports come first: the write limit is raised, or a synchronous standby dropped, only after
     /// the ledger has recorded the change (D1, D6).
@@ -337,7 +340,8 @@ impl CopyManager {
         if !data.max_loss.is_zero() {
             return BTreeSet::new();
         }
-        // A standby at the same site does not survive the loss of the site.
+        // Under the `wait` policy, commits must wait for a copy at another site even if none is
+        // connected, because a local standby does not survive the loss of the site.
         let remote = |name: &&CopyName| context.is_remote(name);
         if self.no_standby_policy == NoStandbyPolicy::Wait
             && !following.iter().any(|name| remote(&name))
@@ -348,8 +352,6 @@ impl CopyManager {
         }
         following
     }
-
-    // ----- a standby -----------------------------------------------------------------------
 
     fn next_standby_step(&self, context: &CopyContext<'_>) -> Option<CopyStep> {
         let (observation, data) = (context.observation, context.data);
@@ -412,11 +414,16 @@ impl CopyContext<'_> {
         };
         let is_promotable = |name| data.evaluate_takeover(name, ownership).is_ok();
         let local_offset = self.observation.end_offset();
-        let ahead = |other| matches!(data.lineage(other), Some(Lineage::Prefix { offset }) if offset > local_offset);
+        let ahead = |other| match data.lineage(other) {
+            Some(Lineage::Prefix { offset }) => offset > local_offset,
+            _ => false,
+        };
         let was_primary =
             |name: &CopyName| data.latest_fork().is_some_and(|head| head.copy == *name);
         let mut rivals = self.other_copies.iter().filter(|c| !self.is_remote(c) && !was_primary(c));
-        // The first grant follows the last report at once, so the rank must not wait for it.
+        // Before the first promotion, the ticket is granted as soon as the last copy has reported.
+        // The elected copy must already rank first by then, so missing reports do not count against
+        // it.
         let lacks_reports = match data.evaluate_takeover(local_copy, ownership) {
             Err(PromotionBlocker::NoReport | PromotionBlocker::NotRunning(_)) => {
                 data.latest_fork().is_none()
@@ -438,8 +445,8 @@ impl CopyContext<'_> {
         }
     }
 
-    /// Returns true while the elected server restarts, or the store's cluster manager does not
-    /// respond.
+    /// Returns true if the store's own cluster manager gives no answer, or if it has elected this
+    /// copy but the copy reports no position, as during a restart.
     pub fn is_election_unknown(&self) -> bool {
         self.observation
             .elected

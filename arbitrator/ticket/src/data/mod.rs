@@ -4,9 +4,9 @@
 //! A site has one copy, or one on each of several nodes. The rules are the same for all copies.
 //!
 //! Each site reports its copies to the ledger, so every member has the same [`ReplicationState`].
-//! The ledger checks the loss twice. The leader checks the reports when it chooses a site. Every
-//! member checks the real position when that site asks to promote its copy. Safety rests on the
-//! second check.
+//! The data loss of a takeover is checked twice. The leader checks the reported positions when it
+//! chooses a site. Every member checks the copy's actual position when that site asks to promote
+//! it. Safety rests on the second check.
 //!
 //! | file | what it has |
 //! |---|---|
@@ -39,9 +39,11 @@ use crate::{bounded, limits, rules};
 /// A point in a data store's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Position {
-    /// Each promotion begins a timeline with a greater number. 0: the copy's history is unknown.
+    /// Each promotion begins a timeline with a greater number. 0 means that the copy's history is
+    /// unknown.
     pub timeline: u32,
-    /// In the store's [`Unit`]. A new timeline goes on counting from its fork.
+    /// In the store's [`Unit`]. Offsets do not restart at a promotion: the new timeline continues
+    /// from the promoted copy's offset.
     pub offset: u64,
 }
 
@@ -79,7 +81,8 @@ pub type SynchronousCopies = BTreeMap<CopyName, u64>;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PrimaryReport {
     pub ceiling: Ceiling,
-    /// Used if `max-loss` is a duration: a copy at this offset lacks only writes younger than that.
+    /// The offset that a copy must have reached to take over if `max-loss` is a duration. All
+    /// writes beyond it are more recent than that duration.
     pub floor: u64,
     /// The copies that have every acknowledged write.
     #[serde(deserialize_with = "bounded::map::<_, _, _, { limits::MAX_COPIES }>")]
@@ -114,7 +117,8 @@ pub struct CopyRecord {
     /// late or repeated one has no effect.
     pub revision: u64,
     pub report: CopyReport,
-    /// The copy wrote on another copy's timeline, so its position does not identify its content.
+    /// The copy may have writes that its timeline does not account for, for example because it
+    /// wrote on another copy's timeline. Its position therefore says nothing about its content.
     pub tainted: bool,
 }
 
@@ -143,7 +147,8 @@ pub struct ReplicationState {
     /// The greatest offset that any copy has reported in the primary's history.
     pub max_offset: u64,
     pub ceiling: Ceiling,
-    /// The highest floor that the primary has reported, initially the offset of its fork.
+    /// The offset that a copy must have reached if `max-loss` is a duration. Each promotion and
+    /// each change of `max-loss` resets it, and the primary's reports raise it.
     pub floor: u64,
     /// The primary was demoted and has reported its final position (D4).
     pub primary_demoted: bool,
@@ -169,7 +174,7 @@ pub const ANY_LOSS: u64 = u64::MAX;
 /// A decision on a ticket's data. `revision` must equal the copy's current revision.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum DataOp {
-    /// Sets the allowed loss. `None`: the ticket has no data any more.
+    /// Sets the allowed loss. `None` means that the ticket no longer has replicated data.
     Configure {
         max_loss: Option<MaxLoss>,
     },
@@ -178,7 +183,7 @@ pub enum DataOp {
         revision: u64,
         report: CopyReport,
     },
-    /// The holder requests the promotion of a detached copy (D5).
+    /// The holder requests the promotion of a copy that has stopped replicating (D5).
     Promote {
         fork: Fork,
         revision: u64,
@@ -214,13 +219,13 @@ impl DataOp {
     pub fn is_within_bounds(&self) -> bool {
         match self {
             Self::Report {
-                report: CopyReport { system_id, rejoin_note: rejoined, driver_error: trouble, .. },
+                report: CopyReport { system_id, rejoin_note, driver_error, .. },
                 ..
             } => {
                 system_id.len() <= limits::MAX_SYSTEM_ID_BYTES
-                    && rejoined
+                    && rejoin_note
                         .iter()
-                        .chain(trouble)
+                        .chain(driver_error)
                         .all(|note| note.len() <= limits::MAX_NOTE_BYTES)
             }
             Self::Promote { system_id, .. } => system_id.len() <= limits::MAX_SYSTEM_ID_BYTES,
@@ -349,7 +354,8 @@ impl ReplicationState {
         match op {
             DataOp::Configure { max_loss } => {
                 self.max_loss = max_loss.unwrap_or_default();
-                // The old floor was meant for the old limit, or for none.
+                // The floor was computed for the previous `max-loss`. Use the strictest known value
+                // until the primary reports a higher one.
                 self.floor = self.max_offset;
                 Ok(DataEvent::Configured { max_loss: *max_loss })
             }
@@ -395,7 +401,8 @@ impl ReplicationState {
         let taints =
             report.unauthorized_timeline.is_some_and(|timeline| !started_timeline(timeline))
                 && self.latest_fork().is_some();
-        // The operator did not know of this copy, which may make the loss needless.
+        // An accepted loss is withdrawn when a copy at another site reports under a new session.
+        // The operator decided without that copy, which may have the missing writes.
         let is_new_session =
             self.copies.get(name).is_none_or(|c| c.report.session != report.session);
         self.accepted_loss.take_if(|loss| is_new_session && !name.is_at(&loss.site));
@@ -407,8 +414,9 @@ impl ReplicationState {
         }
         let lineage = self.lineage(name);
         if let Some(Lineage::Prefix { offset }) = lineage {
-            // A restored backup is behind `max_offset`, so its position is not the primary's final
-            // one.
+            // A primary that reports as a standby has been demoted, unless it is behind
+            // `max_offset`. In that case it was restored from a backup, and its position is not the
+            // end of its writes.
             self.primary_demoted |= report.role == CopyRole::Standby
                 && self.is_primary(name, timeline)
                 && offset >= self.max_offset;
@@ -419,12 +427,10 @@ impl ReplicationState {
         }
         Ok(match (&report.rejoin_note, lineage) {
             (Some(note), _) => DataEvent::Rejoined { copy: name.clone(), note: note.clone() },
-            (None, Some(Lineage::Diverged { extra_writes: started_timeline, .. }))
-                if !was_diverged =>
-            {
+            (None, Some(Lineage::Diverged { extra_writes, .. })) if !was_diverged => {
                 DataEvent::Diverged {
                     copy: name.clone(),
-                    extra_writes: Some(self.amount(started_timeline)),
+                    extra_writes: Some(self.amount(extra_writes)),
                 }
             }
             (None, Some(Lineage::Unrelated)) if !was_diverged => {
@@ -435,7 +441,8 @@ impl ReplicationState {
     }
 
     fn apply_primary_report(&mut self, primary: &PrimaryReport) {
-        // The store may still have an earlier, greater limit.
+        // An enforced ceiling is never lowered, because the store may still be writing up to the
+        // earlier, higher limit.
         let min_offset = if self.ceiling.enforced { self.ceiling.offset } else { 0 };
         self.ceiling =
             Ceiling { offset: primary.ceiling.offset.max(min_offset), ..primary.ceiling };
@@ -462,7 +469,8 @@ impl ReplicationState {
         }
         let loss = self.check_promotion(name, system_id, fork.from, ownership);
         let loss = loss.map_err(|blocker| DataOpError::NotPromotable(name.clone(), blocker))?;
-        // Positions in the old history say nothing about a copy that was never part of it.
+        // Promoting a tainted copy or another database starts a new history. The old forks and the
+        // other copies' positions cannot be compared with it.
         if std::mem::take(&mut self.bump_revision(name).tainted) || self.system_id != system_id {
             self.forks.clear();
             self.copies.iter_mut().for_each(|(other, copy)| {

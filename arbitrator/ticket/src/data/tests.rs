@@ -8,9 +8,9 @@ fn parse_name<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
 
 const NO_LOSS: Loss = Loss { amount: Unit::Bytes.amount(0), certainty: Certainty::Bound };
 
-struct Fixture(ReplicationState, [MemberName; 3]);
+struct ReplicationFixture(ReplicationState, [MemberName; 3]);
 
-impl Fixture {
+impl ReplicationFixture {
     fn new(max_loss_bytes: u64) -> Self {
         let max_loss = MaxLoss::Log(Unit::Bytes.amount(max_loss_bytes));
         let mut fixture = Self(
@@ -94,7 +94,7 @@ fn standby_report() -> CopyReport {
 
 #[test]
 fn first_promotion_requires_newest_copy() {
-    let mut fixture = Fixture::new(50);
+    let mut fixture = ReplicationFixture::new(50);
     fixture.report_standby("b", 1, 120);
     assert_eq!(
         fixture.evaluate_takeover("a"),
@@ -110,7 +110,7 @@ fn first_promotion_requires_newest_copy() {
 
 #[test]
 fn writes_on_abandoned_timeline_count_as_diverged() {
-    let mut fixture = Fixture::new(1_000);
+    let mut fixture = ReplicationFixture::new(1_000);
     fixture.promote("a", 1, 100).unwrap();
     fixture.promote("b", 2, 130).unwrap();
     fixture.promote("c", 2, 120).unwrap();
@@ -119,16 +119,17 @@ fn writes_on_abandoned_timeline_count_as_diverged() {
         fixture.report_standby("b", 3, 150),
         DataEvent::Diverged { copy: parse_name("b"), extra_writes }
     );
-    assert!(
-        matches!(fixture.evaluate_takeover("b"), Err(PromotionBlocker::Diverged { extra_writes, .. }) if extra_writes.count == 30)
-    );
+    assert!(matches!(
+        fixture.evaluate_takeover("b"),
+        Err(PromotionBlocker::Diverged { extra_writes, .. }) if extra_writes.count == 30
+    ));
     fixture.report_standby("a", 2, 110);
     assert_eq!(fixture.0.lineage(&parse_name("a")), Some(Lineage::Prefix { offset: 110 }));
 }
 
 #[test]
 fn copies_with_unknown_history_are_unrelated() {
-    let mut fixture = Fixture::new(1_000);
+    let mut fixture = ReplicationFixture::new(1_000);
     fixture.promote("a", 1, 100).unwrap();
     fixture.apply("a", &DataOp::AcceptLoss { site: parse_name("a"), count: ANY_LOSS }).unwrap();
     fixture.promote("a", 0, 0).unwrap();
@@ -138,7 +139,7 @@ fn copies_with_unknown_history_are_unrelated() {
 
 #[test]
 fn restored_backup_loses_primary_and_synchronous_status() {
-    let mut fixture = Fixture::new(0);
+    let mut fixture = ReplicationFixture::new(0);
     fixture.promote("a", 1, 100).unwrap();
     fixture.report_primary("a", 2, 200, &["b"]);
     fixture.report_standby("b", 2, 300);
@@ -155,17 +156,18 @@ fn restored_backup_loses_primary_and_synchronous_status() {
 
 #[test]
 fn estimated_zero_loss_does_not_satisfy_zero_max_loss() {
-    let mut fixture = Fixture::new(0);
+    let mut fixture = ReplicationFixture::new(0);
     fixture.promote("a", 1, 100).unwrap();
     fixture.report_standby("b", 2, 500);
-    assert!(
-        matches!(fixture.evaluate_takeover("b"), Err(PromotionBlocker::TooFarBehind { loss, .. }) if loss.amount.count == 0)
-    );
+    assert!(matches!(
+        fixture.evaluate_takeover("b"),
+        Err(PromotionBlocker::TooFarBehind { loss, .. }) if loss.amount.count == 0
+    ));
 }
 
 #[test]
 fn accepted_loss_is_limited_to_one_site_amount_and_promotion() {
-    let mut fixture = Fixture::new(5);
+    let mut fixture = ReplicationFixture::new(5);
     fixture.promote("a", 1, 100).unwrap();
     fixture.report_primary("a", 2, 200, &[]);
     let accept = |count| DataOp::AcceptLoss { site: parse_name("b"), count };
@@ -184,7 +186,7 @@ fn accepted_loss_is_limited_to_one_site_amount_and_promotion() {
 
 #[test]
 fn foreign_database_or_tainted_copy_blocks_takeover() {
-    let mut fixture = Fixture::new(1_000);
+    let mut fixture = ReplicationFixture::new(1_000);
     fixture.promote("a", 1, 100).unwrap();
     fixture.report_position(
         "b",
@@ -215,7 +217,7 @@ fn foreign_database_or_tainted_copy_blocks_takeover() {
 
 #[test]
 fn time_based_max_loss_requires_reaching_floor() {
-    let mut fixture = Fixture::new(1_000);
+    let mut fixture = ReplicationFixture::new(1_000);
     fixture.promote("a", 1, 100).unwrap();
     fixture.report_primary("a", 2, 150, &[]);
     fixture.report_standby("b", 2, 140);
@@ -255,8 +257,8 @@ fn amount_display_rounds_up_and_parses_back() {
 }
 
 /// Site a has two nodes, and a.1 is the primary on timeline 2.
-fn two_node_fixture(max_loss_bytes: u64) -> Fixture {
-    let mut fixture = Fixture::new(max_loss_bytes);
+fn two_node_fixture(max_loss_bytes: u64) -> ReplicationFixture {
+    let mut fixture = ReplicationFixture::new(max_loss_bytes);
     let declare = DataOp::DeclareCopies {
         site: parse_name("a"),
         copies: vec![parse_name("a.1"), parse_name("a.2")],
@@ -363,7 +365,7 @@ fn elected_copy_ranks_first_unless_ineligible() {
 
 #[test]
 fn elected_copy_ranks_first_while_initial_reports_are_missing() {
-    let mut fixture = Fixture::new(0);
+    let mut fixture = ReplicationFixture::new(0);
     let declare = DataOp::DeclareCopies {
         site: parse_name("a"),
         copies: vec![parse_name("a.1"), parse_name("a.2")],
@@ -381,7 +383,7 @@ fn elected_copy_ranks_first_while_initial_reports_are_missing() {
 #[test]
 fn election_is_unknown_during_restart_or_without_response() {
     let mut fixture = two_node_fixture(0);
-    let is_unknown = |fixture: &Fixture, elected| {
+    let is_unknown = |fixture: &ReplicationFixture, elected| {
         with_context(fixture, "a.2", elected, |context| context.is_election_unknown())
     };
     assert!(is_unknown(&fixture, None));
@@ -392,12 +394,16 @@ fn election_is_unknown_during_restart_or_without_response() {
     assert!(!is_unknown(&fixture, Some(false)));
 }
 
-fn promotion_rank(fixture: &Fixture, copy: &str, elected: Option<bool>) -> PromotionRank {
+fn promotion_rank(
+    fixture: &ReplicationFixture,
+    copy: &str,
+    elected: Option<bool>,
+) -> PromotionRank {
     with_context(fixture, copy, elected, |context| context.promotion_rank())
 }
 
 fn with_context<T>(
-    fixture: &Fixture,
+    fixture: &ReplicationFixture,
     copy: &str,
     elected: Option<bool>,
     query: impl FnOnce(CopyContext<'_>) -> T,

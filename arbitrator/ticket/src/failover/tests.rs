@@ -29,13 +29,13 @@ fn two_site_configuration() -> Configuration {
     }
 }
 
-struct Fixture {
+struct FailoverFixture {
     registry: Registry,
     promises: Promises,
     failover: FailoverController,
 }
 
-impl Fixture {
+impl FailoverFixture {
     fn new() -> Self {
         let t = Profile::MetroFast.timing().promise;
         let mut failover = FailoverController::default();
@@ -77,7 +77,7 @@ impl Fixture {
         ops.flatten().collect()
     }
 
-    /// The site has not reported its readiness afterwards, so it is not eligible yet.
+    /// Does not report readiness, so the site is not yet eligible for a grant.
     fn open_session(&mut self, now: VoterTime, site: &str, boot: u8) -> SessionId {
         let (site, incarnation) = (site.parse().unwrap(), Incarnation([boot; 16]));
         let op = Op::OpenSession { site, incarnation, supersedes: None };
@@ -114,7 +114,7 @@ impl Fixture {
 
 #[test]
 fn ungrantable_tickets_are_reevaluated_only_after_change() {
-    let mut fixture = Fixture::new();
+    let mut fixture = FailoverFixture::new();
     let paris = fixture.open_session(voter_time(0), "paris", 1);
     let rome = fixture.open_session(voter_time(0), "rome", 2);
     fixture.create_released_tickets(3, paris, Duration::ZERO);
@@ -141,7 +141,7 @@ fn ungrantable_tickets_are_reevaluated_only_after_change() {
 
 #[test]
 fn site_declaration_triggers_reevaluation() {
-    let mut fixture = Fixture::new();
+    let mut fixture = FailoverFixture::new();
     let paris = fixture.open_session(voter_time(0), "paris", 1);
     let rome = fixture.open_session(voter_time(0), "rome", 2);
     let report = Readiness { session: rome, not_ready_reason: None, tickets: Vec::new() };
@@ -157,7 +157,7 @@ fn site_declaration_triggers_reevaluation() {
 
 #[test]
 fn ticket_in_move_window_stays_unless_site_is_ineligible() {
-    let mut fixture = Fixture::new();
+    let mut fixture = FailoverFixture::new();
     let [paris, rome] =
         [("paris", 1), ("rome", 2)].map(|(s, n)| fixture.open_session(voter_time(0), s, n));
     let report = |session, reason: Option<&str>| Readiness {
@@ -184,7 +184,7 @@ fn ticket_in_move_window_stays_unless_site_is_ineligible() {
 
 #[test]
 fn move_windows_expire_in_order() {
-    let mut fixture = Fixture::new();
+    let mut fixture = FailoverFixture::new();
     let paris = fixture.open_session(voter_time(0), "paris", 1);
     let rome = fixture.open_session(voter_time(0), "rome", 2);
     fixture.create_released_tickets(2, paris, Duration::from_mins(1));

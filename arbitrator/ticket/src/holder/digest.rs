@@ -31,11 +31,11 @@ impl Holder {
             tickets,
             prepared_tickets,
             locally_revoked,
-            next_seq: _, // only its order counts
+            next_seq: _, // the absolute value does not affect behaviour
             next_renewal_at,
             next_session_request_at,
             last_healthy_at: _, // the model refreshes it before each tick
-            audit: _,           // needs clock readings, which a model without audit does not give
+            audit: _,           // inactive, because the model sends no clock readings
             distrust_reason,
             is_leaving,
             has_left,
@@ -107,7 +107,8 @@ impl Holder {
             renewals: _,
         }) = self.leases.get(&voter)
         {
-            // Open renewals belong to the messages in flight, which the caller compares.
+            // `pending_renewals` is left out, because it corresponds to the messages in flight,
+            // which the caller compares.
             (remaining(*expires_at), last_refusal.map(|r| r as u8)).hash(hasher);
         }
         for (id, ticket) in &self.tickets {

@@ -65,16 +65,16 @@ impl Holder {
         self.recompute_deadline();
     }
 
-    /// Promises of an earlier generation must not start services in a new generation, which may not
-    /// be on disk yet.
+    /// Called when this site founds a new generation. That generation may not be on disk yet, so
+    /// promises from the earlier one must not let services start under it.
     pub(crate) fn forget_promises(&mut self) {
         self.leases.clear();
         (self.inherited_deadline, self.lease_deadline) = (None, None);
     }
 
-    /// Notes that some member's log has a configuration at `index`. If this member has committed
-    /// another entry there, that configuration can never be committed. No quorum of it can decide
-    /// anything, so it is ignored.
+    /// Notes that some member's log has a configuration at `index`. An index that this member has
+    /// already applied is ignored: that configuration is either known here, or was replaced by
+    /// another entry and can never be committed.
     pub(super) fn observe_configuration(&mut self, index: ConfigIndex) {
         if !rules::r12_is_covered_by_local_commit(index, self.applied_index) {
             self.newest_known_config = self.newest_known_config.max(index);
@@ -94,8 +94,9 @@ impl Holder {
         }
     }
 
-    /// Computes D from the voters' leases (R12). D does not change while a response has named a
-    /// configuration that the local log lacks.
+    /// Computes the lease deadline from the voters' leases (R12). If a voter has reported a newer
+    /// configuration than the local log has, the current set of voters is unknown, so the deadline
+    /// stays unchanged until the log catches up.
     pub(super) fn recompute_deadline(&mut self) {
         let newest = self.newest_known_config.max(self.committed_config);
         if rules::r12_awaits_configuration(newest, self.config_index) {
@@ -125,7 +126,8 @@ impl Holder {
         quorum_deadline.max(self.inherited_deadline).min(self.lease_deadline)
     }
 
-    /// The deadline D minus the watchdog time W and the stop budget B (R14).
+    /// The latest time to begin a stop: the lease deadline minus the watchdog time and the stop
+    /// budget (R14). Without a deadline, the result lies in the past.
     pub(super) fn latest_stop_start(
         &self,
         budget: Duration,
@@ -143,8 +145,9 @@ impl Holder {
                 self.next_session_request_at = now + self.timing.renew_interval;
                 if !self.is_leaving && self.can_stop_services(now) && self.distrust_reason.is_none()
                 {
-                    // An earlier session of this site belongs to a process that has ended. The site
-                    // guarantees that; a single node does so by locking its data directory.
+                    // Supersede any open session of this site, because its process has ended. A
+                    // site guarantees that only one agent runs at a time, on a single node by
+                    // locking the data directory.
                     self.requests.push_back(HolderRequest::OpenSession(
                         registry.newest_open_session(&self.site),
                     ));
@@ -157,7 +160,7 @@ impl Holder {
         }
         self.next_renewal_at = now + self.timing.renew_interval;
         if !rules::r15_may_renew(self.can_stop_services(now)) || self.distrust_reason.is_some() {
-            return; // R15
+            return; // Let the lease expire, because a timely stop is not assured (R15).
         }
         let fenced = self.leases.values().any(|l| l.last_refusal == Some(RenewRefusal::Fenced));
         let revoked_count = registry.session(session).map_or(0, |s| s.revoked_grants.len());

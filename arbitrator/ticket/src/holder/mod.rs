@@ -1,17 +1,17 @@
-//! The holder: a site's session, its leases, and when dependents may run and must stop (R12 to
-//! R18).
+//! The holder keeps a site's session and leases, and decides when the resources that depend on a
+//! ticket may run and must stop (R12 to R18).
 //!
-//! The holder counts from when it *sent* a renewal, and a voter from when it *received* it. So the
-//! holder's lease always ends first (I1). For each voter, the holder keeps the end of the lease
-//! from the newest acknowledged renewal. The deadline D is the latest instant that a majority of
-//! these leases reach (R12).
+//! The holder counts from when it *sent* a renewal, and a voter from when it *received* it, so the
+//! holder's lease always ends before the voter's promise (I1). For each voter, the holder keeps the
+//! end of the lease from the newest acknowledged renewal. The lease deadline D is the latest
+//! instant that a majority of these leases reach (R12).
 //!
-//! One response covers all tickets, except those under a forced revoke. For each voter, such a
-//! ticket keeps the lease that it had before that voter first listed it.
+//! A renewal response extends all tickets, except those that it lists as under a forced revoke.
+//! Such a ticket keeps the lease that it had from that voter before the voter first listed it.
 //!
-//! The holder decides, and the node executes its commands. `Run` and `Stop` go to the resource
-//! runner. Lease deadlines go to the guard and the kernel gate, which enforce D without this code.
-//! Status shows these protections as layers L0 to L2.
+//! The holder only decides, and the node executes its commands. `Run` and `Stop` go to the resource
+//! runner. Lease deadlines go to the guard and the kernel gate, which enforce them even if this
+//! code hangs. Status output calls these protections layers L0 to L2.
 
 mod digest;
 mod lease;
@@ -23,12 +23,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::registry::Ticket;
 use crate::audit::{ClockAudit, ClockDeviation};
 use crate::ids::{
     ConfigIndex, Incarnation, LogIndex, MemberId, MemberName, RenewalSeq, SessionId, Term, TicketId,
 };
 use crate::message::{RenewRefusal, RenewRequest};
+use crate::registry::Ticket;
 use crate::registry::{Registry, SessionState};
 use crate::time::HolderTime;
 use crate::timing::Timing;
@@ -51,7 +51,7 @@ pub enum StopReason {
 /// An instruction from the holder to the node's resource runner, guard or gate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HolderCommand {
-    /// Dependents of the ticket may run (R13, R18).
+    /// The resources that depend on the ticket may run (R13, R18).
     Run {
         ticket: TicketId,
         /// The fencing token, passed to every resource agent and fence device.
@@ -70,9 +70,10 @@ pub enum HolderCommand {
     Forget { ticket: TicketId, term: Term },
     /// This site is the target of a move. It may prepare, but must not start anything yet.
     Prepare { ticket: TicketId },
-    /// The deadline D has changed for all tickets that are not under a forced revoke.
+    /// The lease deadline has changed for all tickets that are not under a forced revoke.
     SetSessionDeadline { deadline: HolderTime },
-    /// For a ticket under a forced revoke. The session's deadline no longer applies to it.
+    /// Gives a ticket under a forced revoke its own lease deadline. The session's deadline no
+    /// longer applies to it.
     SetTicketDeadline { ticket: TicketId, deadline: HolderTime },
 }
 
@@ -103,12 +104,14 @@ enum ServicePhase {
 struct HeldTicket {
     term: Term,
     stop_budget: Duration,
-    /// Loss policy freeze: the end of the lease stops nothing (manual tickets only).
+    /// Set for a manual ticket with the loss policy `freeze`, whose resources keep running when the
+    /// lease ends.
     runs_without_lease: bool,
     phase: ServicePhase,
     /// Each voter's lease expiry from before that voter first reported the ticket's forced revoke.
     frozen_leases: BTreeMap<MemberId, Option<HolderTime>>,
-    /// Set if the session was superseded during the ticket's forced revoke.
+    /// Fixes the deadline of a ticket under a forced revoke when the session is superseded or a
+    /// second voter joins, so that `inherited_deadline` cannot extend it.
     final_deadline: Option<HolderTime>,
     release_requested_at: Option<HolderTime>,
     announced_deadline: Option<HolderTime>,
@@ -116,10 +119,11 @@ struct HeldTicket {
     parked_until: Option<WakeCondition>,
 }
 
-/// The timer that wakes a parked ticket. An input that concerns the ticket always wakes it.
+/// Ticks skip a *parked* ticket until this condition is met. An input that concerns the ticket
+/// always wakes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WakeCondition {
-    /// The ticket is running and must start to stop in time for this stop budget.
+    /// The ticket is running. It wakes when the lease leaves only this stop budget for stopping it.
     LeaseEnding(Duration),
     /// The pending release is requested again at this instant.
     ReleaseRetry(HolderTime),
@@ -196,10 +200,11 @@ pub struct Holder {
     distrust_reason: Option<String>,
     is_leaving: bool,
     has_left: bool,
-    /// The tickets that each tick checks. All others are parked, so ten thousand running tickets
-    /// cost as much as one.
+    /// The tickets that each tick checks. All others are skipped until their `WakeCondition` is
+    /// met, so a tick costs no more for ten thousand running tickets than for one.
     awake_tickets: BTreeSet<TicketId>,
-    /// Counts the tickets that are parked until the lease ends. The longest budget is due first.
+    /// For each stop budget, the number of running tickets that ticks skip until the lease nears
+    /// its end. Those with the longest budget must wake first.
     parked_by_stop_budget: BTreeMap<Duration, usize>,
     release_retries: BTreeSet<(HolderTime, TicketId)>,
     commands: VecDeque<HolderCommand>,
@@ -249,7 +254,8 @@ impl Holder {
     pub fn session(&self) -> Option<SessionId> {
         self.session
     }
-    /// The deadline D (R12), or `None` until a majority has promised.
+    /// The latest instant that the leases of a majority reach (R12), or `None` until a majority has
+    /// promised.
     pub fn lease_deadline(&self) -> Option<HolderTime> {
         self.lease_deadline
     }
@@ -289,8 +295,9 @@ impl Holder {
         voters: BTreeSet<MemberId>,
         timing: Timing,
     ) {
-        // A second voter has promised nothing yet. The deadline stays valid meanwhile: each
-        // majority of the two includes the first one.
+        // When one voter becomes two, the new voter has promised nothing yet, which would end the
+        // lease. Keeping the current deadline is safe, because every majority of the two includes
+        // the old voter, whose promise still holds.
         if self.voters.len() == 1 && voters.len() == 2 && self.voters.is_subset(&voters) {
             self.cap_revoked_deadlines();
             self.inherited_deadline = self.lease_deadline;
@@ -322,9 +329,9 @@ impl Holder {
         }
     }
 
-    /// Returns true if all health signals are fresh (R15). A signal lasts two renewal periods. So
-    /// that one slow write does not cost the lease, it lasts at least one second, or half the lease
-    /// if that is less.
+    /// Returns true if all health signals are fresh (R15). A signal stays fresh for two renewal
+    /// periods, but at least for one second or half the lease, whichever is less. The minimum keeps
+    /// one slow journal write from costing the lease.
     pub fn can_stop_services(&self, now: HolderTime) -> bool {
         let floor = Duration::from_secs(1).min(self.timing.usable_lease() / 2);
         let max_age = (self.timing.renew_interval * 2).max(floor);

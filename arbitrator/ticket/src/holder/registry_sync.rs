@@ -123,8 +123,9 @@ impl Holder {
             return false;
         }
         if current_session.is_some() {
-            // The old session's deadline stays valid. The voters count the new session as promised
-            // from its opening, and none of them extends the old one any more.
+            // If this holder replaced its own session, the old deadline stays valid. That is safe
+            // because the voters count the new session as promised from its opening, and no longer
+            // extend the old one.
             let is_rollover = self.session.is_some() && self.session_to_supersede == self.session;
             self.cap_revoked_deadlines();
             self.inherited_deadline = if is_rollover { self.lease_deadline } else { None };

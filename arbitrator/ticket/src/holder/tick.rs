@@ -152,8 +152,8 @@ impl Holder {
         }
     }
 
-    /// Tickets under a forced revoke come first, so that the receiver knows to exclude them before
-    /// it extends the session's deadline.
+    /// Queues the lease deadlines that have changed. Those of tickets under a forced revoke come
+    /// first, so that the guard excludes these tickets before it extends the session's deadline.
     fn announce_deadlines(&mut self) {
         let frozen = |id: &TicketId| {
             let held = self.tickets.get(id).filter(|held| !held.frozen_leases.is_empty())?;
@@ -201,8 +201,9 @@ impl Holder {
             reason.or_else(|| self.locally_revoked.contains(&id).then_some(StopReason::Handover));
         let session = self.session;
         let Some(held) = self.tickets.get_mut(&id) else { return false };
-        // R17: a requested release may take effect at any time, even after the handover was
-        // cancelled. So this term never runs again. The ticket is released and granted again.
+        // A requested release may take effect at any time, even after the handover was cancelled.
+        // The ticket therefore never runs again under this term, and must be released and granted
+        // anew (R17).
         let is_releasing = rules::r17_has_term_ended(held.release_requested_at.is_some());
         let is_being_revoked = !held.frozen_leases.is_empty();
         match (phase, reason) {
@@ -213,9 +214,9 @@ impl Holder {
                 }
             }
             (ServicePhase::Stopped, _) if is_releasing => {}
-            // A forced revoke is under way, though this member's log may not show it yet. The
-            // ticket's own deadline was forgotten when it stopped, so a restart would run it under
-            // the session's deadline.
+            // Do not start while a voter reports a forced revoke, even if the local log does not
+            // show it yet. The node forgot the ticket's own deadline when the ticket stopped, so a
+            // restart would run it under the session's later deadline.
             (ServicePhase::Stopped | ServicePhase::Inherited, None)
                 if rules::r13_refuses_start(is_being_revoked) => {}
             (ServicePhase::Stopped | ServicePhase::Inherited, None) if !registry.may_start(id) => {}
@@ -223,7 +224,8 @@ impl Holder {
                 held.phase = ServicePhase::Running;
                 self.commands.push_back(rules::r18_run_command(id, term));
             }
-            // This ticket may run without a lease, so no deadline would stop it.
+            // Stop explicitly, even before this session has a deadline. This ticket may run without
+            // a lease, so the guard would never stop it.
             (ServicePhase::Inherited, Some(stop_reason))
                 if held.runs_without_lease && stop_reason != StopReason::LeaseEnding =>
             {
@@ -235,7 +237,8 @@ impl Holder {
                     deadline: stop_at,
                 });
             }
-            // Until this session has a deadline of its own, the guard keeps the old one's.
+            // Leave inherited services alone until this session has a lease. Meanwhile the guard
+            // still enforces the previous session's deadline.
             (ServicePhase::Inherited, Some(StopReason::LeaseEnding)) => {}
             (ServicePhase::Inherited, Some(_)) if deadline.is_none() => {}
             (ServicePhase::Running | ServicePhase::Inherited, Some(stop_reason)) => {
@@ -284,10 +287,11 @@ impl Holder {
         if self.is_leaving {
             return Some(StopReason::Leaving);
         }
-        rules::r14_must_stop(now, stop_at).then_some(StopReason::LeaseEnding) // R13, R14
+        rules::r14_must_stop(now, stop_at).then_some(StopReason::LeaseEnding)
     }
 
-    /// The runner has confirmed that nothing of the ticket runs (R17).
+    /// Called when the resource runner has confirmed that none of the ticket's resources runs
+    /// (R17).
     pub fn confirm_stopped(&mut self, ticket: TicketId, term: Term) {
         if let Some(held) = self.tickets.get_mut(&ticket)
             && held.term == term

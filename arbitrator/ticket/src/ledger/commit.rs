@@ -28,7 +28,7 @@ impl Ledger {
             rules::r7_replicated_index(replicated, self.persist_progress.durable_index);
         let Some(up_to) = replicated.filter(|i| *i > self.commit_index) else { return };
         if !rules::r7_commits_by_count(self.log.raft_term_at(up_to), self.hard_state.raft_term) {
-            return; // It is committed together with a later entry of this Raft term.
+            return; // An entry of an older Raft term commits only with a later, current one.
         }
         self.commit_to(up_to);
         for to in self.follower_ids() {
@@ -40,8 +40,8 @@ impl Ledger {
         self.step_down_if_removed();
     }
 
-    /// The commit index on disk may normally lag. Call this before writing a record that depends on
-    /// it.
+    /// Writes the current commit index to the journal, where it is normally allowed to lag. Call
+    /// this before writing a record that depends on the commit index, such as a fence vote.
     pub fn persist_commit_index(&mut self, now: VoterTime) {
         self.advance_clock(now);
         self.hard_state_dirty |= self.hard_state.commit_hint < self.commit_index;
@@ -63,7 +63,8 @@ impl Ledger {
         self.effects.push_back(LedgerEffect::Commit { up_to });
     }
 
-    /// A follower that keeps up learns the commit index now, not with the next heartbeat.
+    /// Sends a new commit index at once, so that the follower need not wait for the next heartbeat.
+    /// Skips a follower that is being probed or is receiving a snapshot.
     pub(super) fn send_commit_index(&mut self, to: MemberId) {
         let RoleState::Leader(leader_state) = &self.state else { return };
         let Some(progress) = leader_state.progress.get(&to) else { return };

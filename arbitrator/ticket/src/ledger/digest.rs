@@ -1,9 +1,11 @@
-//! A digest of the state that determines a ledger's future. The model checker compares it.
+//! Hashes the state that determines a ledger's future behaviour, so that the model checker can
+//! recognize states that it has visited.
 //!
-//! The digest includes only instants that change what a call does, and only whether they have
-//! passed. These are the last contact with a leader, the wait of R11, and the timeout of a snapshot
-//! part. It omits the instants at which a member acts on its own, because a model allows that at
-//! any moment. Record counts are relative to the last durable record.
+//! A deadline is hashed only if it changes what a call does, and only as "passed" or "not passed".
+//! This applies to the last contact with a leader, the delay between changes of voters (R11), and
+//! the timeouts of a snapshot part and of a leadership transfer. The times of elections and
+//! heartbeats are omitted, because the model lets them happen at any moment. Record counts are
+//! hashed relative to the last durable record.
 
 use std::hash::{Hash, Hasher};
 
@@ -99,7 +101,8 @@ impl Ledger {
             (t.successor, t.timeout_now_sent, t.deadline <= now).hash(hasher);
         }
         for (id, p) in progress {
-            // `last_reply_at` only decides when a leader steps down, which a model always allows.
+            // `last_reply_at` is omitted: it only decides when a leader steps down, and the model
+            // lets that happen at any moment.
             let FollowerProgress {
                 match_index: matched,
                 next_index: next,

@@ -2,8 +2,8 @@
 //!
 //! The journal holds [`LedgerRecord`]s in the order in which the ledger emitted them. Replaying
 //! them in that order gives [`DurableLedger`], from which a ledger starts. A journal that this code
-//! wrote always replays without an error. One that fails is no longer this voter's state (R5a). So
-//! replay never repairs a broken sequence. It returns an error with the numbers involved.
+//! wrote always replays without an error, so a failure means that the journal is damaged. A voter
+//! must not use a damaged store (R5a), so replay returns an error and never attempts a repair.
 //!
 //! Invariants of the result:
 //! - Entries have no gaps, and begin at most [`MAX_RETAINED_ENTRIES`] before the snapshot's end.
@@ -18,11 +18,12 @@ use crate::entry::{Entry, Payload};
 use crate::ids::{ConfigIndex, LogIndex, MemberId, RaftTerm};
 use crate::limits::MAX_RETAINED_ENTRIES;
 
-/// The state that binds a voter: it votes once per Raft term and never returns to an older one.
+/// The state that must survive a restart, so that a voter votes only once per Raft term and never
+/// returns to an older Raft term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HardState {
     pub raft_term: RaftTerm,
-    /// Applies to `raft_term` only.
+    /// The candidate that got this member's vote in `raft_term`. Reset when the Raft term rises.
     pub voted_for: Option<MemberId>,
     /// The commit index when this was written. It is a hint and may lag. It only lets a restarted
     /// member apply old entries without waiting for a leader.
@@ -46,7 +47,6 @@ pub struct Snapshot {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "records are moved once, into the journal")]
 pub enum LedgerRecord {
-    /// Replaces the hard state.
     HardState(HardState),
     /// Consecutive entries. If the first one is inside the log, they replace the log from there.
     Entries(Vec<Entry>),
@@ -120,8 +120,9 @@ impl DurableLedger {
         self.entries.get(usize::try_from(index.0.checked_sub(first.0)?).ok()?)
     }
 
-    /// The records that rebuild this state, for the start of a fresh journal. They omit the tail
-    /// before the snapshot's end, which only saves slow followers a snapshot.
+    /// Returns the records that rebuild this state, for the start of a fresh journal. Entries that
+    /// the snapshot covers are omitted: they are retained only so that slow followers can catch up
+    /// without a snapshot.
     pub fn to_records(&self) -> Vec<LedgerRecord> {
         let mut records = vec![LedgerRecord::HardState(self.hard_state)];
         let snapshot_index = self.snapshot.as_ref().map_or(LogIndex(0), |s| s.last_index);

@@ -30,7 +30,8 @@ pub(super) struct VoteTally {
     pub(super) self_vote_record: u64,
 }
 
-/// A log's end, in the order in which logs are compared: the later Raft term wins, then the longer.
+/// The Raft term and index of a log's last entry. Tuple order is Raft's "more up to date": the
+/// later Raft term wins, and then the longer log.
 type LogEnd = (RaftTerm, LogIndex);
 
 impl Ledger {
@@ -49,7 +50,8 @@ impl Ledger {
         self.election_deadline = Some(self.now + wait);
     }
 
-    /// Does not wait for a leader: the founder of a generation knows that there is none.
+    /// Makes the next tick start an election. A site that has just founded a generation calls this,
+    /// because it knows that there is no leader to wait for.
     pub(crate) fn campaign_now(&mut self, now: VoterTime) {
         self.election_deadline = Some(now);
     }
@@ -80,7 +82,8 @@ impl Ledger {
         self.for_each_other_voter(|ledger, to| ledger.send(to, message.clone()));
     }
 
-    /// Opens a Raft term and asks for votes.
+    /// Starts the next Raft term as a candidate. `transfer` is true if the leader asked for this
+    /// election.
     pub(super) fn campaign(&mut self, transfer: bool) {
         let local_id = self.settings.local_id;
         let raft_term = RaftTerm(self.hard_state.raft_term.0 + 1);
@@ -98,7 +101,8 @@ impl Ledger {
             last_raft_term,
             is_transfer: transfer,
         };
-        // The request waits for the disk too. If a crash lost the Raft term, it could start twice.
+        // The requests wait until the new Raft term is durable. Otherwise this member could crash,
+        // forget the Raft term, and campaign in it a second time.
         self.for_each_other_voter(|ledger, to| ledger.send_after_persist(to, message.clone()));
     }
 
@@ -107,7 +111,8 @@ impl Ledger {
     pub(super) fn may_campaign(&self) -> bool {
         let local_id = self.settings.local_id;
         let voter = self.configuration().0.is_voter(local_id);
-        // Both sites of a pair have forced a grant, and the other site's generation wins.
+        // If both sites of a pair have forced a grant, the higher generation wins. This site has
+        // seen a Raft term of a higher generation than its own, so it must not lead.
         let config = self.configuration().0;
         if config.site_behind_forced_grant().is_some()
             && self.hard_state.raft_term.generation() > config.generation
@@ -153,8 +158,8 @@ impl Ledger {
                     self.campaign(false);
                 }
             }
-            // The refusal came from a later Raft term. The next pre-vote starts from that Raft
-            // term.
+            // The voter that refused is in a later Raft term. Adopt that Raft term, so that the
+            // next pre-vote can succeed.
             RoleState::PreCandidate(_) if !granted && raft_term > current_term => {
                 self.advance_raft_term(raft_term);
             }
@@ -162,7 +167,7 @@ impl Ledger {
         }
     }
 
-    pub(super) fn on_vote(
+    pub(super) fn on_vote_request(
         &mut self,
         from: MemberId,
         raft_term: RaftTerm,
@@ -289,7 +294,7 @@ mod tests {
     use super::super::{DurableLedger, LedgerRecord, LedgerRole, LedgerSettings};
     use super::*;
 
-    fn vote_granted(raft_term: u64) -> LedgerMessage {
+    fn granted_vote_reply(raft_term: u64) -> LedgerMessage {
         LedgerMessage::VoteReply { raft_term: RaftTerm(raft_term), granted: true }
     }
 
@@ -323,11 +328,11 @@ mod tests {
             node.receive(at_ms(401), MemberId(from), reply);
         }
         let before = node.persist_progress.emitted_records - 1;
-        node.receive(at_ms(402), MemberId(3), vote_granted(2));
-        node.receive(at_ms(402), MemberId(3), vote_granted(2));
+        node.receive(at_ms(402), MemberId(3), granted_vote_reply(2));
+        node.receive(at_ms(402), MemberId(3), granted_vote_reply(2));
         node.on_persisted(at_ms(403), before);
         assert_eq!(node.role(), LedgerRole::Candidate, "a duplicate vote counts once");
-        node.receive(at_ms(404), MemberId(4), vote_granted(2));
+        node.receive(at_ms(404), MemberId(4), granted_vote_reply(2));
         assert_eq!(node.role(), LedgerRole::Candidate, "its own vote is not durable");
         persist_all(&mut node, 405);
         assert_eq!(node.role(), LedgerRole::Leader);
@@ -377,7 +382,7 @@ mod tests {
         node.tick(at_ms(900));
         assert_eq!((node.role(), node.raft_term()), (LedgerRole::PreCandidate, RaftTerm(7)));
         for_each([2, 3, 4], |from| {
-            node.receive(at_ms(901), MemberId(from), pre_vote_reply(7, false))
+            node.receive(at_ms(901), MemberId(from), pre_vote_reply(7, false));
         });
         assert_eq!(node.role(), LedgerRole::PreCandidate);
         for_each([2, 3], |from| node.receive(at_ms(902), MemberId(from), pre_vote_reply(8, true)));
@@ -412,9 +417,9 @@ mod tests {
         let reply = LedgerMessage::PreVoteReply { raft_term: RaftTerm(1), granted: true };
         node.receive(at_ms(201), MemberId(5), reply);
         persist_all(&mut node, 201);
-        (2..=4).for_each(|from| node.receive(at_ms(202), MemberId(from), vote_granted(1)));
+        (2..=4).for_each(|from| node.receive(at_ms(202), MemberId(from), granted_vote_reply(1)));
         assert_eq!(node.role(), LedgerRole::Candidate, "four of five are not all");
-        node.receive(at_ms(202), MemberId(5), vote_granted(1));
+        node.receive(at_ms(202), MemberId(5), granted_vote_reply(1));
         assert_eq!(node.role(), LedgerRole::Leader);
         drain_effects(&mut node);
     }
@@ -430,7 +435,7 @@ mod tests {
             node.receive(at_ms(401), MemberId(from), reply);
         }
         persist_all(&mut node, 402);
-        for_each([3, 4], |from| node.receive(at_ms(403), MemberId(from), vote_granted(2)));
+        for_each([3, 4], |from| node.receive(at_ms(403), MemberId(from), granted_vote_reply(2)));
         assert_eq!(node.role(), LedgerRole::Leader);
         drain_effects(&mut node);
     }

@@ -14,7 +14,8 @@ use crate::ids::{ConfigIndex, LogIndex, MemberId, RaftTerm};
 use crate::limits::MAX_UNCOMMITTED_OPS;
 use crate::rules;
 
-/// `SnapshotPart::validate` bounds the size of the buffer.
+/// The parts of a snapshot that have arrived so far. `bytes` cannot grow without bound, because
+/// `SnapshotPart::validate` limits the total size.
 #[derive(Clone, Debug)]
 pub(super) struct IncomingSnapshot {
     pub(super) identity: SnapshotTransferId,
@@ -113,7 +114,8 @@ impl Ledger {
         if prev.0 > last {
             return Err(AppendRejection::LogMismatch(last));
         }
-        // Entries before the base are committed, so they match. Later ones can be compared.
+        // If `prev` has been compacted, its Raft term is unknown. It then counts as matching,
+        // because only committed entries are compacted.
         if rules::r7_logs_differ(self.log.raft_term_at(prev.0), prev.1) {
             return Err(if prev.0 <= self.commit_index {
                 AppendRejection::ConflictsWithCommitted(prev.0)
@@ -153,8 +155,8 @@ impl Ledger {
         self.cap_durable_index(from.prev());
     }
 
-    /// Call this when the log after `index` changes, because earlier journal records no longer
-    /// cover that part.
+    /// Stops counting the log after `index` as durable. Call this when those entries are replaced,
+    /// because the journal records emitted so far contain the old ones.
     fn cap_durable_index(&mut self, index: LogIndex) {
         self.persist_progress.durable_index = self.persist_progress.durable_index.min(index);
         self.persist_progress

@@ -75,7 +75,7 @@ impl Ledger {
         last_contact.unwrap_or_default() + self.settings.max_election_timeout
     }
 
-    pub(super) fn leader_deadline(&self, leader_state: &LeaderState) -> VoterTime {
+    pub(super) fn next_leader_tick_at(&self, leader_state: &LeaderState) -> VoterTime {
         let transfer =
             leader_state.transfer.as_ref().map_or(leader_state.next_heartbeat_at, |t| t.deadline);
         self.quorum_deadline(leader_state).min(leader_state.next_heartbeat_at).min(transfer)
@@ -169,7 +169,8 @@ impl Ledger {
         self.send(to, LedgerMessage::Append(append));
     }
 
-    /// Sends as many entries as this member may have in flight.
+    /// Sends appends until the follower has been sent the whole log or has the maximum number in
+    /// flight. Starts a snapshot transfer if the follower needs compacted entries.
     pub(super) fn send_entries(&mut self, to: MemberId) {
         let (raft_term, commit, last) =
             (self.hard_state.raft_term, self.commit_index, self.log.last_index());

@@ -15,7 +15,7 @@ use crate::ids::{ClusterId, ConfigIndex, Generation, LogIndex, MemberId, RaftTer
 use crate::limits::{MAX_APPEND_ENTRIES, MAX_BATCH_OPS, MAX_RETAINED_OPS};
 use crate::timing::Profile;
 
-/// Entries with indices `base + 1 ..= last`.
+/// Holds the entries after `base`, which is the index and Raft term of the last discarded entry.
 #[derive(Clone, Debug)]
 pub(super) struct RaftLog {
     snapshot: Option<Arc<Snapshot>>,
@@ -47,7 +47,8 @@ impl RaftLog {
         let covered =
             snapshot.as_ref().map(|s| (s.last_index, s.last_raft_term)).unwrap_or_default();
         let first = entries.front().map(|e| (e.index, e.raft_term));
-        // The entries before the kept tail are gone, so the tail's first entry becomes the base.
+        // The base needs a Raft term, and that of a discarded entry is unknown. So if entries from
+        // before the snapshot's end were retained, the first of them becomes the base.
         let base = match first {
             Some((LogIndex(1), _)) => (LogIndex(0), RaftTerm(0)),
             Some(first) if first.0 <= covered.0 => {
@@ -106,7 +107,7 @@ impl RaftLog {
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// Raft term of an entry from the base to the last; `None` outside.
+    /// Returns `None` if `index` is before `base_index` or after `last_index`.
     pub(super) fn raft_term_at(&self, index: LogIndex) -> Option<RaftTerm> {
         if index == self.base.0 {
             Some(self.base.1)
@@ -127,7 +128,7 @@ impl RaftLog {
     }
 
     /// Returns as many entries as one append may carry. The entry at `from` is included even if it
-    /// is too heavy.
+    /// alone exceeds `MAX_BATCH_OPS`, so that replication always makes progress.
     pub(super) fn next_append_batch(&self, from: LogIndex) -> Vec<Entry> {
         let mut weight = 0;
         let fits = |e: &&Entry| {
@@ -192,7 +193,8 @@ impl RaftLog {
         pairs.filter(move |w| w[1].0.0 > after.0 && w[1].0.0 <= up_to.0).map(|w| (&w[0].1, &w[1].1))
     }
 
-    /// Replaces the start of the log by its snapshot. Keeps a tail for followers.
+    /// Replaces the start of the log by `snapshot`. The last entries that it covers are retained,
+    /// so that a slightly lagging follower needs no snapshot.
     pub(super) fn compact(&mut self, snapshot: Arc<Snapshot>) {
         let covered = snapshot.last_index;
         assert_eq!(
@@ -298,9 +300,10 @@ mod tests {
 
     fn edit_strategy() -> impl Strategy<Value = LogEdit> {
         prop_oneof![
-            6 => (1..MAX_APPEND_COUNT, any::<bool>(), any::<bool>()).prop_map(|(count, new_raft_term, c)| {
-                LogEdit::Append { count, new_raft_term, with_configuration: c }
-            }),
+            6 => (1..MAX_APPEND_COUNT, any::<bool>(), any::<bool>())
+                .prop_map(|(count, new_raft_term, c)| {
+                    LogEdit::Append { count, new_raft_term, with_configuration: c }
+                }),
             3 => (0u64..500).prop_map(LogEdit::Truncate),
             2 => (0u64..300).prop_map(LogEdit::Compact),
             1 => (1u64..50).prop_map(LogEdit::Install),
@@ -388,7 +391,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(if cfg!(miri) { 4 } else { 400 }))]
         #[test]
-        fn log_matches_reference_model(steps in prop::collection::vec(edit_strategy(), 1..MAX_EDITS)) {
+        fn log_matches_reference_model(
+            steps in prop::collection::vec(edit_strategy(), 1..MAX_EDITS)
+        ) {
             let mut log = RaftLog::new(DurableLedger::default());
             let (mut reference, mut raft_term) = (ReferenceLog::default(), 0);
             for s in steps {
@@ -398,7 +403,12 @@ mod tests {
                 prop_assert_eq!(log.base_index().0, reference.base_index);
                 let last = reference.entries.last().map_or(RaftTerm(0), |e| e.raft_term);
                 prop_assert_eq!(log.last_raft_term(), last);
-                let around = [reference.base_index, reference.snapshot_index, reference.last_index(), reference.last_index() / 2];
+                let around = [
+                    reference.base_index,
+                    reference.snapshot_index,
+                    reference.last_index(),
+                    reference.last_index() / 2,
+                ];
                 for i in around.iter().flat_map(|i| i.saturating_sub(1)..=i + 1) {
                     let kept = reference.entry(i).filter(|_| i > reference.base_index);
                     prop_assert_eq!(log.entry(LogIndex(i)), kept);

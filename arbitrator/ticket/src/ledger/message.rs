@@ -13,7 +13,8 @@ use crate::entry::{Entry, Payload};
 use crate::ids::{ConfigIndex, LogIndex, RaftTerm, Term};
 use crate::limits::{MAX_APPEND_ENTRIES, MAX_BATCH_OPS, MAX_SNAPSHOT_BYTES, SNAPSHOT_PART_BYTES};
 
-/// Counts the leader's confirmations of its leadership. Each read starts a new round.
+/// Numbers the rounds of heartbeats with which a leader confirms that it still leads. Each read
+/// starts a new round.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -39,7 +40,8 @@ pub enum LedgerMessage {
         /// End of the candidate's log.
         last_index: LogIndex,
         last_raft_term: RaftTerm,
-        /// The leader requested this election, so voters must not refuse because it is alive.
+        /// True if the leader asked for this election. Voters then take part even though they have
+        /// heard from that leader recently.
         is_transfer: bool,
     },
     VoteReply {
@@ -119,9 +121,11 @@ pub struct SnapshotPart {
     pub bytes: Vec<u8>,
 }
 
-/// A term has 48 bits for the index, of which one is kept as a margin.
+/// A `Term` has 48 bits for the log index. Messages may use only half of that range, so that the
+/// log still has room to grow.
 const MAX_MESSAGE_INDEX: LogIndex = LogIndex(1 << (Term::INDEX_BITS - 1));
-/// A Raft term that is further ahead is corrupt: at one election a millisecond, this takes 49 days.
+/// A message whose Raft term is further ahead of the local one than this counts as corrupt. Even at
+/// one election per millisecond, such a gap would take 49 days to build up.
 const MAX_RAFT_TERM_STEP: u64 = 1 << 32;
 /// The greatest Raft term. It leaves room above, so counting up never overflows.
 const MAX_RAFT_TERM: RaftTerm = RaftTerm(1 << 62);
@@ -370,7 +374,7 @@ mod tests {
             last_raft_term: RaftTerm(1),
             is_transfer: false,
         };
-        // Half of what a term has room for (docs/specification.md).
+        // The limit is half of the 48-bit index range of a `Term` (docs/specification.md).
         let max = 1u64 << 47;
         assert_eq!(vote(max).validate(RaftTerm(5)), Ok(()));
         assert!(vote(max + 1).validate(RaftTerm(5)).is_err());

@@ -15,9 +15,10 @@
 //! - call [`Ledger::tick`] when [`Ledger::next_tick_at`] is reached.
 //!
 //! The modules, in the order in which a decision passes through them: `message` (messages and their
-//! bounds), `election` (who leads), `change` (proposals, and who votes), `leader` and `progress`
-//! (sending the log), `follower` (receiving it), `commit` (commits and snapshots), `read` and
-//! `transfer`. They build on `log` (the log in memory) and `durable` (replay of the journal).
+//! bounds), `election` (who leads), `propose` (new entries and changes of voters), `leader` and
+//! `progress` (sending the log), `follower` (receiving it), `commit` (commits and snapshots),
+//! `read` and `transfer`. They build on `log` (the log in memory) and `durable` (replay of the
+//! journal).
 //!
 //! Differences from textbook Raft:
 //! - Raft's term is called *Raft term*, because *term* is the fencing token here.
@@ -25,7 +26,7 @@
 //! - **Founding rule**: a candidate whose log has only entry 1 needs the votes of *all* voters. So
 //!   a cluster starts only after every founding voter has taken part once.
 //!
-//! Invariants, asserted in release builds and by [`Ledger::assert_invariants`]:
+//! The ledger keeps these invariants:
 //! - *one vote*: no two votes in one Raft term, even across restarts (a vote is durable before it
 //!   is sent);
 //! - *own durability*: a leader counts itself only for entries that its journal holds;
@@ -69,7 +70,8 @@ pub use self::durable::{DurableLedger, HardState, LedgerRecord, ReplayError, Sna
 pub use self::message::{AppendEntries, AppendOutcome, LedgerMessage, ReadRound, SnapshotPart};
 pub use self::propose::{NotLeader, ReconfigureError};
 
-/// The commit index on disk is only a hint, so it is rewritten only after this many entries.
+/// The commit index on disk is only a hint, so it gets a write of its own only once it is this many
+/// entries behind.
 const MAX_COMMIT_HINT_LAG: u64 = 64;
 
 #[derive(Clone, Debug)]
@@ -82,7 +84,8 @@ pub struct LedgerSettings {
     pub heartbeat_interval: Duration,
     /// Seeds the election timeouts, so they differ between members and are repeatable in tests.
     pub seed: u64,
-    /// R11: time between the commit of a change of voters and the next change (T).
+    /// The minimum time between the commit of one change of voters and the next change (R11). It
+    /// must cover the promise time T, so that leases from the former voters end first.
     pub voter_change_delay: Duration,
     /// If false, the member votes but never campaigns.
     pub may_lead: bool,
@@ -113,7 +116,7 @@ pub enum LedgerEffect {
     Commit {
         up_to: LogIndex,
     },
-    /// Replace the applied state by this one.
+    /// The driver must replace its registry by the state in this snapshot.
     InstallSnapshot(Snapshot),
     BecameLeader {
         raft_term: RaftTerm,
@@ -130,7 +133,8 @@ pub enum LedgerEffect {
         /// Covers every entry that was committed before the read was requested.
         index: LogIndex,
     },
-    /// This member lost its leadership before the read was confirmed. The caller may retry.
+    /// The read was not confirmed, because this member lost its leadership or has too many pending
+    /// reads. The caller may retry.
     ReadFailed {
         /// The caller's token from the read request.
         context: u64,
@@ -150,10 +154,10 @@ enum RoleState {
 /// Tracks how much of the log the journal has made durable.
 #[derive(Clone, Debug)]
 struct PersistProgress {
-    /// Counted since this ledger was created.
+    /// The number of `Persist` effects since this `Ledger` value was created.
     emitted_records: u64,
     durable_records: u64,
-    /// Falls when the log is truncated.
+    /// The log is on disk through this index. The index decreases when the log is truncated.
     durable_index: LogIndex,
     /// For each record that is not durable yet: its number, and the log index that it makes
     /// durable.
@@ -177,16 +181,18 @@ pub struct Ledger {
     election_deadline: Option<VoterTime>,
     election_timer_resets: u64,
     incoming_snapshot: Option<IncomingSnapshot>,
-    /// The latest time at which the newest committed change of voters can have been committed.
+    /// When this member learned that the last change of voters was committed. The commit itself may
+    /// have been earlier, so it is safe to count the delay of R11 from here.
     voters_changed_at: Option<VoterTime>,
-    /// Newest wall clock seen; a new leader's first entry carries it.
+    /// The latest wall-clock time of any entry so far, in Unix milliseconds. A new leader stamps
+    /// its no-op entry with it.
     wall_ms: u64,
     effects: VecDeque<LedgerEffect>,
 }
 
 impl Ledger {
-    /// A ledger that begins as follower with what its journal holds. Its first effects install the
-    /// snapshot, if there is one, and commit what is known to be committed.
+    /// Creates a follower from the state in its journal. Its first effects install the snapshot, if
+    /// there is one, and commit the entries that are known to be committed.
     pub fn new(settings: LedgerSettings, durable: DurableLedger, now: VoterTime) -> Self {
         let timeouts_are_ordered = settings.heartbeat_interval < settings.min_election_timeout
             && settings.min_election_timeout <= settings.max_election_timeout;
@@ -199,7 +205,8 @@ impl Ledger {
         let wall_ms = durable.entries.last().map_or(0, |e| e.wall_ms);
         let log = RaftLog::new(durable);
         let last = log.last_index();
-        // A joining member may have received entries of Raft terms that it took no part in.
+        // A joining member may have entries from a later Raft term than its hard state. It adopts
+        // that Raft term, because the log must never be ahead of the hard state.
         if log.last_raft_term() > hard_state.raft_term {
             hard_state =
                 HardState { raft_term: log.last_raft_term(), voted_for: None, ..hard_state };
@@ -225,7 +232,8 @@ impl Ledger {
             election_deadline: None,
             election_timer_resets: 0,
             incoming_snapshot: None,
-            // The time of the commit was not stored. We only know that it was before now.
+            // The journal does not record when the voters last changed, so the delay of R11 starts
+            // again from now.
             voters_changed_at: was_reconfigured.then_some(now),
             wall_ms,
             effects: VecDeque::new(),
@@ -263,7 +271,7 @@ impl Ledger {
                 last_raft_term,
                 is_transfer: transfer,
             } => {
-                self.on_vote(from, raft_term, (last_raft_term, last_index), transfer);
+                self.on_vote_request(from, raft_term, (last_raft_term, last_index), transfer);
             }
             LedgerMessage::Append(append) => self.on_append(from, append),
             LedgerMessage::SnapshotPart(part) => self.on_snapshot_part(from, *part),
@@ -312,12 +320,13 @@ impl Ledger {
     /// Returns `None` if no timer runs until the next message arrives.
     pub fn next_tick_at(&self) -> Option<VoterTime> {
         match &self.state {
-            RoleState::Leader(leader_state) => Some(self.leader_deadline(leader_state)),
+            RoleState::Leader(leader_state) => Some(self.next_leader_tick_at(leader_state)),
             _ => self.election_deadline,
         }
     }
 
-    /// The first `records` of all `Persist` effects since the start are durable now.
+    /// Tells the ledger that its first `records` `Persist` effects, counted from its creation, are
+    /// now durable.
     pub fn on_persisted(&mut self, now: VoterTime, records: u64) {
         self.advance_clock(now);
         assert!(
@@ -401,13 +410,14 @@ impl Ledger {
         leader_state.progress.get(&member).map(|p| (p.match_index, p.last_reply_at))
     }
 
-    /// The Raft term of a kept entry, or of the entry just before the first kept one.
+    /// Returns `None` beyond the end of the log, and for all compacted entries except the last one.
     pub fn raft_term_at(&self, index: LogIndex) -> Option<RaftTerm> {
         self.log.raft_term_at(index)
     }
 
-    /// The durable state after all effects are drained and written, for a fresh journal. It omits
-    /// the tail before the snapshot's end, which only saves slow followers a snapshot.
+    /// Returns the state with which to start a fresh journal, as if all effects had been written.
+    /// Entries that the snapshot covers are omitted: they are retained only so that slow followers
+    /// can catch up without a snapshot.
     pub fn durable_state(&self) -> DurableLedger {
         let after = self.log.snapshot_index().next();
         DurableLedger {
@@ -474,7 +484,8 @@ impl Ledger {
         self.now = self.now.max(now);
     }
 
-    /// Ends a call: writes a changed hard state, and announces a new leader or Raft term.
+    /// Persists the hard state if it has changed, and announces a new leader or Raft term. Public
+    /// methods call this last.
     fn flush_state_changes(&mut self) {
         self.persist_hard_state();
         let view = (self.leader, self.hard_state.raft_term);

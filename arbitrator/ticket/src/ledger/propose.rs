@@ -5,9 +5,9 @@
 //! committed. It also waits until an entry of the leader's own Raft term is committed. Otherwise
 //! two leaders could change the same configuration in different ways.
 //!
-//! The wait of T after each change of voters protects the promises. A lease from the old voters
-//! must end before the voters change again. Learners, addresses and timing can change without that
-//! wait.
+//! A change of voters also waits for the promise time T after the previous one, because leases from
+//! the former voters must end before the voters change again. Learners, addresses and timing can
+//! change without that wait.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ pub enum ReconfigureError {
          retry in a moment"
     )]
     NoCommitInTerm,
-    /// Promises counted over the former voters may still be running.
+    /// A site may still hold a lease from a majority of the former voters.
     #[error(
         "voters changed less than the promise time ago (R11); nothing was changed; retry in \
          {wait:?}"
@@ -104,7 +104,8 @@ impl Ledger {
         Ok(index)
     }
 
-    /// Applies R11 to the newest configuration in the log.
+    /// Checks that `next` is a valid successor of the newest configuration, and that R11 allows the
+    /// change now.
     fn check_reconfiguration(&self, next: &Configuration) -> Result<(), ReconfigureError> {
         let (current, index) = self.log.configuration();
         if rules::r11_has_uncommitted_change(index, self.commit_index) {
@@ -218,7 +219,7 @@ mod tests {
         persist_all(&mut node, 306);
         for_each([2, 3], |m| node.receive(at_ms(307), MemberId(m), matched_reply(1, 4, 0)));
         let five = Configuration { digest: timing.digest, ..five };
-        node.set_voter_change_delay(millis(600)); // a longer T is waited for, too
+        node.set_voter_change_delay(millis(600)); // also lengthens the running wait
         let soon = node.propose_configuration(at_ms(705), 0, five.clone());
         assert_eq!(soon, Err(ReconfigureError::TooSoon { wait: millis(100) }));
         assert_eq!(node.propose_configuration(at_ms(805), 0, five), Ok(LogIndex(5)));

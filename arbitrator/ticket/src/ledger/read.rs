@@ -36,7 +36,8 @@ impl Ledger {
             return Ok(());
         }
         leader_state.read_round = ReadRound(leader_state.read_round.0 + 1);
-        // A leader knows what is committed only after the first entry of its Raft term is.
+        // A new leader's commit index may be too low until its no-op entry is committed, so the
+        // read waits for that entry too.
         let index = self.commit_index.max(leader_state.noop_index);
         leader_state.pending_reads.push_back(PendingRead {
             context,

@@ -1,4 +1,4 @@
-//! Alarms for operators. Each says what happened, what follows from it, and what to do.
+//! The alarms that a member raises. Their `Display` text is what the operator reads.
 
 use tierce_remedy::Tierce;
 
@@ -9,13 +9,18 @@ use crate::registry::Forgery;
 /// A condition that needs an operator's attention.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Alarm {
-    /// R5d: an older copy of this store, or a second running copy.
+    /// This member's store was restored from an older copy, or a clone of it has run elsewhere
+    /// (R5d).
     #[error(
-        "this store is an older copy: it is at {local_age}, but {reported_by} has seen \
-         {observed_age}; it refuses to take part; move it away and re-admit this member under a \
-         new store"
+        "this store is an older copy: it is at {local_counters}, but {reported_by} has seen \
+         {observed_counters}; it refuses to take part; move it away and re-admit this member \
+         under a new store"
     )]
-    StoreRolledBack { local_age: StoreAge, observed_age: StoreAge, reported_by: MemberName },
+    StoreRolledBack {
+        local_counters: StoreAge,
+        observed_counters: StoreAge,
+        reported_by: MemberName,
+    },
     /// R5a: the cluster exists and does not know this store.
     #[error(
         "the cluster exists and does not know this store (reported by {reported_by}); until it is \
@@ -24,10 +29,14 @@ pub enum Alarm {
     )]
     NotAdmitted { reported_by: MemberName },
     #[error(
-        "{member} came with an older copy of its store (now at {claimed_age}, earlier at \
-         {observed_age}); refused (R5c)"
+        "{member} came with an older copy of its store (now at {claimed_counters}, earlier at \
+         {observed_counters}); refused (R5c)"
     )]
-    PeerStoreRolledBack { member: MemberName, claimed_age: StoreAge, observed_age: StoreAge },
+    PeerStoreRolledBack {
+        member: MemberName,
+        claimed_counters: StoreAge,
+        observed_counters: StoreAge,
+    },
     #[error("this member was removed from the cluster's configuration; it takes no part any more")]
     Removed,
     #[error(
@@ -57,7 +66,8 @@ pub enum Alarm {
     )]
     VoterClockDrift {
         member: MemberName,
-        /// Distance beyond the drift bound. Positive if the voter's clock is ahead.
+        /// How far the difference exceeds what the allowed clock drift explains. Positive if the
+        /// voter's clock is ahead.
         excess_us: i64,
         interval_ms: u64,
     },
@@ -75,7 +85,7 @@ pub enum Alarm {
     )]
     ForgedEntry {
         index: LogIndex,
-        /// The first one, if the entry has several.
+        /// If the entry has several forged operations, only the first is reported.
         forgery: Forgery,
     },
     /// R21: the ledger's key for this member differs from the one in its store.

@@ -44,7 +44,8 @@ impl Member {
         }
     }
 
-    /// A removed member still gets a reply to its hello, but its claims are ignored.
+    /// Returns true for a former member that has not been admitted again. Such a peer still gets a
+    /// reply to its hello, but its claims are ignored.
     pub(super) fn was_removed(&self, name: &MemberName) -> bool {
         self.joined.as_ref().is_some_and(|joined| {
             joined.ledger.configuration().0.member_id(name).is_none()
@@ -65,7 +66,8 @@ impl Member {
         let (configuration, index) = joined.ledger.configuration();
         let mut others = self.peers.keys().filter(|name| *name != from && !self.was_removed(name));
         let newer = |name| self.peer_hello(name).is_some_and(|hello| hello.config_index > index);
-        // A known leader would report the change. Without one, `from` may be the only member left.
+        // A known leader would tell this member about an admission. Without a leader, `from` may be
+        // the only member left that can tell it.
         let has_leader =
             joined.ledger.leader().is_some_and(|leader| configuration.is_voter(leader));
         rules::r20_may_be_new_member(others.any(newer), has_leader, self.was_removed(from))
@@ -86,8 +88,8 @@ impl JoinedState {
                 return Authorization::Dropped;
             }
             let (committed, _) = self.ledger.committed_configuration();
-            // Numbers only grow, so a missing one below `next_member_id` belongs to a removed
-            // member.
+            // Member ids are assigned in ascending order, so an unknown id below `next_member_id`
+            // belongs to a removed member.
             let removed = id < committed.next_member_id;
             return if removed {
                 allow_if(rules::r20_accepts_removed_sender())
@@ -106,7 +108,8 @@ impl JoinedState {
             Message::Readiness(_) => allow_if(is_site),
             Message::Signed(signed) => allow_if(match signed.statement {
                 Statement::Vote(vote) => vote.voter == id && signed.signer == id,
-                // The leader passes on what a site has signed.
+                // The signer need not be the sender, because the leader forwards proofs of
+                // power-off that a site has signed.
                 Statement::ConfirmDown { proof: Proof::Fenced, .. } => {
                     rules::r21_accepts_power_off(self.registry.may_attest(signed.signer))
                 }
@@ -133,13 +136,15 @@ impl JoinedState {
     }
 }
 
-/// An arbitrator may not ask for a decision, and a site reports only its own copies. Signatures
-/// protect sessions and releases (R21).
-fn authorize_command(from: &MemberName, site: bool, command: &Command) -> Result<(), Refusal> {
+/// An arbitrator may only read, and a site may report only its own copies. Commands about sessions
+/// and releases are not checked here, because they need signatures (R21).
+fn authorize_command(from: &MemberName, is_site: bool, command: &Command) -> Result<(), Refusal> {
     let action = match command {
         Command::Read => return Ok(()),
-        _ if !site => "ask for a decision",
-        Command::Data { op, .. } if op.origin_site().is_some_and(|site| site != from.as_str()) => {
+        _ if !is_site => "ask for a decision",
+        Command::Data { op, .. }
+            if op.origin_site().is_some_and(|is_site| is_site != from.as_str()) =>
+        {
             "report another site's copy"
         }
         _ => return Ok(()),

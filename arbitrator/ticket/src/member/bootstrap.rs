@@ -4,7 +4,7 @@
 //! A small state goes in one message. A large one does not fit into a frame (thousands of tickets
 //! with their history), so it goes in snapshot parts. The answer to each part asks for the next.
 //! The configuration in the parts names the receiver's store, which tells the receiver its number.
-//! If no part is requested for T, the leader starts again from the first.
+//! If no part is requested within the promise time T, the leader starts again from the first.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::time::ClockReadings;
 
 /// The parts of the initial snapshot that have been received so far.
 #[derive(Debug)]
-pub(super) struct IncomingState {
+pub(super) struct IncomingInitialState {
     from: MemberName,
     last_index: LogIndex,
     total_bytes: u64,
@@ -27,10 +27,8 @@ pub(super) struct IncomingState {
 }
 
 impl Member {
-    // ----- at the leader -----------------------------------------------------------------
-
-    /// Sends a learner without a cluster its member id and a snapshot. Retries after T without
-    /// progress.
+    /// At the leader: sends a member id and a snapshot to a learner that has no cluster yet. Starts
+    /// again if the transfer makes no progress within the promise time T.
     pub(super) fn bootstrap_learner(
         &mut self,
         now: ClockReadings,
@@ -83,7 +81,7 @@ impl Member {
         snapshot_index: LogIndex,
         offset: u64,
     ) {
-        let Some(mut admission) = self.commands.take_admission() else { return };
+        let Some(mut admission) = self.commands.take_membership_change() else { return };
         if admission.name == *from
             && let Some(snapshot) =
                 admission.initial_state.clone().filter(|s| s.last_index == snapshot_index)
@@ -92,7 +90,7 @@ impl Member {
             admission.state_sent_at = Some(now.voter);
             self.send_state_part(from, &snapshot, offset);
         }
-        self.commands.set_admission(admission);
+        self.commands.set_membership_change(admission);
     }
 
     fn send_state_part(&mut self, to: &MemberName, snapshot: &Snapshot, offset: u64) {
@@ -113,8 +111,6 @@ impl Member {
         let message = Message::Ledger(LedgerMessage::SnapshotPart(Box::new(part)));
         self.queue_message(to, Lane::Stream, message, true);
     }
-
-    // ----- at the admitted store ---------------------------------------------------------
 
     /// Joins the cluster, provided that the snapshot lists this member's name and store under
     /// `member_id`.
@@ -158,7 +154,7 @@ impl Member {
             .incoming_state
             .take()
             .filter(|a| (&a.from, a.last_index, a.total_bytes) == identity && part.offset > 0);
-        let mut incoming = incoming.unwrap_or(IncomingState {
+        let mut incoming = incoming.unwrap_or(IncomingInitialState {
             from: from.clone(),
             last_index: part.last_index,
             total_bytes: part.total_bytes,

@@ -41,7 +41,8 @@ struct QueuedCommand {
     request: RequestId,
     command: Command,
     sent_to: Option<MemberName>,
-    /// The earliest retry, after a refusal by a member that does not lead, or a change of leader.
+    /// The command is not sent before this time. It is postponed when the receiver turns out not to
+    /// lead, and when the leader changes.
     not_before: VoterTime,
     deadline: VoterTime,
 }
@@ -54,7 +55,8 @@ struct ParkedCommand {
     deadline: VoterTime,
 }
 
-/// Held back until the local registry has applied `index`, so that the client can read its write.
+/// An outcome that is held back until the local registry has applied `index`, so that the client's
+/// next read shows the result.
 #[derive(Debug)]
 struct DeferredOutcome {
     request: RequestId,
@@ -70,7 +72,7 @@ pub(super) struct PendingCommands {
     awaiting_apply: Vec<DeferredOutcome>,
     reads: BTreeMap<u64, CommandOrigin>,
     last_read_context: u64,
-    admission: Option<MembershipChange>,
+    membership_change: Option<MembershipChange>,
 }
 
 impl PendingCommands {
@@ -83,24 +85,24 @@ impl PendingCommands {
         let parked = self.awaiting_readiness.iter().map(|parked| parked.deadline).min();
         earliest(
             earliest(earliest(appended, queued), parked),
-            self.admission.as_ref().map(|appended| appended.deadline),
+            self.membership_change.as_ref().map(|appended| appended.deadline),
         )
     }
-    pub(super) fn take_admission(&mut self) -> Option<MembershipChange> {
-        self.admission.take()
+    pub(super) fn take_membership_change(&mut self) -> Option<MembershipChange> {
+        self.membership_change.take()
     }
-    pub(super) fn set_admission(&mut self, admission: MembershipChange) {
-        self.admission = Some(admission);
+    pub(super) fn set_membership_change(&mut self, change: MembershipChange) {
+        self.membership_change = Some(change);
     }
-    pub(super) fn has_admission(&self) -> bool {
-        self.admission.is_some()
+    pub(super) fn has_membership_change(&self) -> bool {
+        self.membership_change.is_some()
     }
     fn is_full(&self) -> bool {
         self.count() >= limits::MAX_PENDING_COMMANDS
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.count() == 0 && self.admission.is_none()
+        self.count() == 0 && self.membership_change.is_none()
     }
 
     fn count(&self) -> usize {
@@ -176,8 +178,9 @@ impl Member {
         }
     }
 
-    /// Gives the former leader an election timeout to answer the commands that it has been sent.
-    /// After a leadership transfer it still runs, and only its answer tells what it has decided.
+    /// Gives the former leader one election timeout to answer the commands that were forwarded to
+    /// it. After a leadership transfer it is still running, and only it can tell whether it has
+    /// appended them.
     pub(super) fn defer_forwarded_commands(&mut self, now: ClockReadings) {
         let Some(joined) = &self.joined else { return };
         for queued in &mut self.commands.awaiting_leader {
@@ -215,7 +218,8 @@ impl Member {
                 && queued.sent_to != leader
                 && now.voter >= queued.not_before
             {
-                // Only reads may be sent twice: another command may already be on its way.
+                // Only a read may be repeated at the new leader. Any other command could take
+                // effect twice, because the former leader may have appended it.
                 if queued.sent_to.is_some() && queued.command != Command::Read {
                     let reason = "the leader changed while the command was on its way".to_owned();
                     self.finish_command(
@@ -310,8 +314,6 @@ impl Member {
             CommandOrigin::Peer(..) | CommandOrigin::Holder => {}
         }
     }
-
-    // ----- at the leader -----------------------------------------------------------------
 
     fn execute_as_leader(&mut self, now: ClockReadings, origin: CommandOrigin, command: Command) {
         if !self.is_ready_leader() {
@@ -439,7 +441,8 @@ impl Member {
                 continue;
             }
             let outcome = if appended.index < entry.index {
-                // The snapshot that skipped the entry may or may not include the command.
+                // This member installed a snapshot instead of applying the command's entry, so it
+                // cannot tell whether the command took effect.
                 Outcome::Unknown { reason: "a snapshot replaced the command's entry".to_owned() }
             } else if appended.raft_term == entry.raft_term {
                 outcome_from_events(entry, events)
@@ -528,9 +531,10 @@ impl Member {
             );
             return self.finish_command(origin, Outcome::Refused(refusal));
         }
-        // Three changes at the most, each waiting out T (R11), and the transfer of the state.
+        // The deadline allows for the transfer of the initial state, and for up to three changes of
+        // the configuration, each of which may wait for the promise time T (R11).
         let deadline = now.voter + configuration.timing.promise * 4 + limits::COMMAND_TIMEOUT;
-        self.commands.set_admission(MembershipChange {
+        self.commands.set_membership_change(MembershipChange {
             origin,
             name,
             join,

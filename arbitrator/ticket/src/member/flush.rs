@@ -1,4 +1,5 @@
-//! A step's output: alarms, its write, and the messages that leave before or after that write.
+//! Emits the output of a step: alarms, one journal write, and the messages that are sent before or
+//! after that write.
 
 use super::{Alarm, Effect, Member, Participation, PendingWrite};
 use crate::durable::{MemberRecord, StoreAge};
@@ -18,7 +19,8 @@ impl Member {
         }
     }
 
-    /// Also stops the services that depend on this member's tickets.
+    /// Stops this member from voting and raises `alarm`. The services that depend on its tickets
+    /// are stopped too.
     pub(super) fn take_out_of_service(&mut self, alarm: Alarm) {
         if self.participation != Participation::OutOfService(alarm.clone()) {
             self.participation = Participation::OutOfService(alarm.clone());
@@ -32,14 +34,14 @@ impl Member {
 
     /// Emits the queued records as one write, followed by the queued messages.
     pub(super) fn flush(&mut self) {
-        // R5c: do not write to an unconfirmed store. Each record would bring an older copy closer
-        // to the age that others have seen of the newer one, and finally past it.
+        // R5c: do not write to an unconfirmed store. If it was rolled back, new records could raise
+        // its record count to what the peers last saw, which would hide the rollback.
         let confirmed = self.participation == Participation::Active;
         if confirmed && self.checkpoint_due {
             self.checkpoint_due = false;
             self.flush_checkpoint();
         } else if confirmed && !self.queued_records.is_empty() {
-            self.persist_store_ages();
+            self.persist_store_counters();
             let records = std::mem::take(&mut self.queued_records);
             let id = self.register_write(&records);
             self.effects.push_back(Effect::Persist { id, records });
@@ -80,8 +82,8 @@ impl Member {
             _ => None,
         });
         self.journal.issued_records += records.len() as u64;
-        // Do not announce a write that only records the ages of other stores. The peers would
-        // record our new age in turn, and that would never end.
+        // A write that only records the counters of other stores does not raise the announced
+        // count. Otherwise the peers would record the new count in turn, and so on forever.
         if records.iter().any(|record| !matches!(record, MemberRecord::ObservedStore { .. })) {
             self.journal.announced_issued_records = self.journal.issued_records;
         }

@@ -139,8 +139,9 @@ impl Member {
         Ok(index)
     }
 
-    /// Both sites of a pair may have forced a grant. So neither may assign numbers that the other
-    /// could use differently, or stop a service to hand it to the absent site.
+    /// Refuses commands that are unsafe while the other site of a pair has not rejoined after a
+    /// forced grant. That site may have forced a grant too, and could assign the same ticket or
+    /// member ids differently. A move to it would stop the service with nobody to take over.
     fn split_pair_refusal(&self, command: &Command) -> Option<Refusal> {
         let registry = self.registry()?;
         let other = &registry.configuration().site_behind_forced_grant()?.1.name;
@@ -175,7 +176,8 @@ impl Member {
         }
     }
 
-    /// This site's lease from the others must be over, and so must its promises to them.
+    /// Refuses while a lease of the old cluster may still run: either this site's own lease, or one
+    /// that it has promised to another site.
     fn require_leases_expired(
         &self,
         now: ClockReadings,
@@ -233,7 +235,8 @@ impl Member {
             joined.holder.iter_mut().for_each(Holder::forget_promises);
         }
         self.set_leader(None);
-        // Writes in flight belong to the old ledger. One checkpoint writes the whole new one.
+        // Writes in flight hold records of the old ledger, so they must not count as progress of
+        // the new one. The checkpoint below writes the whole new ledger.
         self.journal.ledger_records = 0;
         for batch in &mut self.journal.pending_writes {
             batch.ledger_records = 0;
@@ -255,16 +258,16 @@ impl Member {
             .ledger
             .follower_progress(other)
             .is_some_and(|p| p.0 >= joined.ledger.commit_index());
-        if caught_up && !self.commands.has_admission() {
+        if caught_up && !self.commands.has_membership_change() {
             let mut restored = joined.ledger.configuration().0.clone();
             restored.voters.append(&mut restored.learners);
-            // A refusal means "not yet" (R11).
+            // The ledger refuses while R11 requires a wait. A later step tries again.
             let _ = joined.ledger.propose_configuration(now.voter, now.wall_ms, restored);
         }
     }
 
-    /// Requests that the ledger marks the tickets that both sites have held. Only the overruled
-    /// site knows them.
+    /// Asks the leader to mark as diverged the tickets that both sites of a pair have held. Only
+    /// the site whose generation was overruled knows which tickets these are.
     pub(super) fn submit_divergences(&mut self, now: ClockReadings) {
         let Some(joined) = &self.joined else { return };
         let mark = |t: &Ticket| {
@@ -284,8 +287,8 @@ impl Member {
     /// Asks the leader to record the revokes that this site has carried out alone.
     pub(super) fn submit_local_revokes(&mut self, now: ClockReadings) {
         let (Some(registry), Some(holder)) = (self.registry(), self.holder()) else { return };
-        // A leader of a newer generation may have forced the ticket.
-        // The revoke would hit that grant.
+        // If the leader is of a newer generation, it may have granted the ticket by force. Wait for
+        // its registry, because the revoke would otherwise end that new grant.
         let leader_generation = self.ledger().map(|ledger| ledger.raft_term().generation());
         if leader_generation > Some(registry.configuration().generation) {
             return;
@@ -314,7 +317,8 @@ impl JoinedState {
             .is_some_and(|(other, _)| other != self.local_id)
     }
 
-    /// Any entry in the log may have been committed without this member's knowledge.
+    /// Returns a copy of the registry with the whole log applied. Uncommitted entries are included,
+    /// because the others may have committed them without this member's knowledge.
     fn registry_with_uncommitted(&self, scheme: &dyn SignatureScheme) -> Registry {
         let mut registry = self.registry.clone();
         for entry in

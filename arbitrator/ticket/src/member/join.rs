@@ -10,7 +10,7 @@
 //! (R11). It removes the old store's number, adds the new store as a learner, and makes that a
 //! voter once it is up to date.
 //!
-//! *Older stores*: `rollback.rs`.
+//! `rollback.rs` detects stores that were restored from an older copy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -81,8 +81,9 @@ impl Member {
         self.queue_message(name, Lane::Stream, Message::Hello(hello), self.joined.is_none());
     }
 
-    /// This member ignored messages while another node may have been running it (R19). A hello
-    /// makes each peer repeat what it sends only once: its hello, the founding and its readiness.
+    /// Sets the time until which this node may act for its site (R19). If the previous time had
+    /// passed, this member has ignored messages since. It then sends a hello, which makes each peer
+    /// repeat what it sends only once: its hello, the founding entry and its readiness.
     pub(super) fn set_active_until(&mut self, now: ClockReadings, until: HolderTime) {
         let was_inactive =
             self.active_until.replace(until).is_some_and(|before| now.holder >= before);
@@ -160,7 +161,8 @@ impl Member {
         if self.peers.len() > 4 * limits::MAX_VOTERS && !self.peers.contains_key(from) {
             return;
         }
-        // A hello from before the peer's restart may arrive late, or it comes from an older copy.
+        // A hello with a lower open count must not replace the stored one. It was either delayed
+        // from before the peer's restart, or comes from an older copy of the peer's store.
         let previous = self.peers.get(from).and_then(|p| p.hello.as_ref());
         let is_outdated = previous
             .is_some_and(|h| h.store == hello.store && h.store_open_count > hello.store_open_count);
@@ -189,12 +191,12 @@ impl Member {
             Some(_) if !rules::r20_may_reject_peer(!self.was_removed(from)) => {}
             Some((_, StoreVerdict::Known)) => self.on_store_confirmed(now, from),
             // This verdict is permanent, so only a member may give it.
-            Some((_, StoreVerdict::Outdated { newest_age: observed_age })) => {
+            Some((_, StoreVerdict::Outdated { newest_age: observed_counters })) => {
                 let is_member = |joined: &JoinedState| {
                     joined.ledger.configuration().0.member_id(from).is_some()
                 };
                 if self.joined.as_ref().is_none_or(is_member) {
-                    self.on_rollback_detected(observed_age, from.clone());
+                    self.on_rollback_detected(observed_counters, from.clone());
                 }
             }
             Some((_, StoreVerdict::Unknown)) => {
@@ -213,13 +215,15 @@ impl Member {
         }
     }
 
-    /// A peer has this store in neither its committed nor its newest configuration. If the peer's
-    /// configuration is at least as new as ours, this member has missed its own removal.
+    /// Handles a peer's verdict that this store is in neither its committed nor its newest
+    /// configuration. If the peer's configuration is at least as new as the local one, this member
+    /// has missed its own removal and goes out of service.
     fn check_missed_removal(&mut self, cluster: ClusterId, peer_config_index: ConfigIndex) {
         let known = |joined: &JoinedState| {
             joined.cluster == cluster && peer_config_index >= joined.ledger.configuration().1
         };
-        // A member that has just started must not form a majority of an older generation first.
+        // A member that still waits for confirmation accepts its removal only from a peer in a
+        // newer generation. Otherwise it could form a majority with other members of the old one.
         let is_outdated = |joined: &JoinedState| {
             peer_config_index.0 >= joined.ledger.last_index().0 + GENERATION_GAP / 2
         };
@@ -264,7 +268,8 @@ impl Member {
         }
     }
 
-    /// Call this only when a hello arrives. Later, its timestamp says nothing about the clock.
+    /// Call this only when the hello has just arrived, because any delay would be mistaken for
+    /// skew.
     fn check_wall_clock_skew(&mut self, now: ClockReadings, from: &MemberName, hello: &Hello) {
         if hello.wall_ms != 0 && now.wall_ms.abs_diff(hello.wall_ms) > MAX_WALL_SKEW_MS {
             let skew_ms = hello.wall_ms.cast_signed().wrapping_sub(now.wall_ms.cast_signed());
@@ -274,8 +279,6 @@ impl Member {
             );
         }
     }
-
-    // ----- founding ----------------------------------------------------------------------
 
     pub(super) fn try_found_cluster(&mut self, now: ClockReadings) {
         if self.participation != Participation::NoCluster {
@@ -416,11 +419,9 @@ impl Member {
         }
     }
 
-    // ----- admission ---------------------------------------------------------------------
-
     /// Returns true if the change was completed or refused in this call.
     pub(super) fn drive_membership_change(&mut self, now: ClockReadings) -> bool {
-        let Some(change) = self.commands.take_admission() else { return false };
+        let Some(change) = self.commands.take_membership_change() else { return false };
         if !self.is_ready_leader() {
             self.finish_command(
                 change.origin,
@@ -437,7 +438,7 @@ impl Member {
         }
         match self.advance_membership_change(now, change) {
             Some(unfinished) => {
-                self.commands.set_admission(unfinished);
+                self.commands.set_membership_change(unfinished);
                 false
             }
             None => true,
@@ -462,11 +463,13 @@ impl Member {
                 return None;
             }
             (None, Some(id)) => {
-                // See `Configuration::member_removed_by`.
+                // A removal skips one member id. That is how `Configuration::member_removed_by`
+                // tells it from the first step of a re-admission.
                 next.next_member_id = MemberId(newest.next_member_id.0 + 1);
                 next.voters.remove(&id);
                 next.learners.remove(&id);
-                // The skipped number must not look like the one of a forced grant.
+                // A forced grant skips an id too. If only one voter and one learner remained, the
+                // result would be mistaken for a pair after a forced grant.
                 if let Some((_, MemberInfo { name, .. })) = next.site_behind_forced_grant() {
                     let reason = format!("the admission of {name} is not finished");
                     let remedy = remedy!("first: {}, or remove it", Tierce::SitesAdmit(&name));
@@ -521,14 +524,15 @@ impl Member {
             _ => return Some(change),
         }
         if is_applied && let Some(joined) = &mut self.joined {
-            // Refused means "not yet" here: R11's wait, or a change still under way.
+            // The ledger refuses while R11 requires a wait or an earlier change is uncommitted. A
+            // later step tries again.
             let _ = joined.ledger.propose_configuration(now.voter, now.wall_ms, next);
         }
         Some(change)
     }
 
     pub(super) fn concurrent_change_refusal(&self) -> Option<Refusal> {
-        if self.commands.has_admission() {
+        if self.commands.has_membership_change() {
             let reason = "another change of members is under way";
             return Some(Refusal::new(
                 RefusalCode::WrongState,
@@ -551,11 +555,12 @@ impl Member {
         }
     }
 
-    /// A member that may restart on another machine at any time (R19) leaves the leadership to an
-    /// arbitrator. Otherwise its site's lease could end before there is a new leader.
+    /// Transfers the leadership from a site to an arbitrator in two cases:
     ///
-    /// So does any site if a ticket has data. A primary needs the ledger to stop waiting for its
-    /// standby, so it must reach the leader while the link between the sites is down.
+    /// - The site may restart this member on another node at any time (R19). If the member were
+    ///   leading, the site's lease could end before there is a new leader.
+    /// - A ticket has data. A primary may stop waiting for its standby only after a ledger entry
+    ///   says so. It must therefore reach the leader while the link between the sites is down.
     pub(super) fn yield_leadership_to_arbitrator(&mut self, now: ClockReadings) {
         let is_idle = self.commands.is_idle() && now.voter >= self.next_leader_transfer_at;
         if self.settings.role != Role::Site || !is_idle || !self.is_ready_leader() {

@@ -4,7 +4,7 @@
 //! The driver passes in each input with its clock readings, and takes the effects out in order. The
 //! driver must:
 //! - carry out `Persist` and `Checkpoint` in order, and report them with `Persisted`;
-//! - hold back a `Send` until its `after` is reported;
+//! - hold back a `Send` until its `after_persist` write is reported;
 //! - stop the process when a write fails (R6).
 //!
 //! This file has the state, the inputs and the effects. `step.rs` has the order of work in a step.
@@ -52,7 +52,8 @@ use crate::signature::SignatureScheme;
 use crate::time::{ClockReadings, HolderTime, VoterTime, WakeDeadlines, earliest};
 use crate::timing::Timing;
 
-/// A member that the founder expects.
+/// A member of a cluster that is not founded yet. The founding waits until all of them have sent a
+/// hello.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedMember {
     pub name: MemberName,
@@ -74,10 +75,11 @@ pub struct MemberSettings {
     pub name: MemberName,
     pub role: Role,
     pub store: StoreId,
-    /// Includes the current opening of the store.
+    /// How often the store has been opened, including this time, and how many records it had at the
+    /// start (R5b).
     pub store_age: StoreAge,
-    /// True if a marker outside the store has survived since the previous process, which shows that
-    /// no record was lost (R5c).
+    /// True if the boot marker, a file on a tmpfs that the previous process wrote, shows that the
+    /// store has lost no record (R5c).
     pub store_known_intact: bool,
     pub incarnation: Incarnation,
     /// Seed for election jitter.
@@ -110,9 +112,11 @@ pub enum Input {
         request: RequestId,
         command: Command,
     },
-    /// Evidence that this node can stop things (R15).
+    /// Evidence that this node is still able to stop its services. Without it, the holder does not
+    /// renew its lease (R15).
     Healthy(HealthSignal),
-    /// The runner confirms that nothing of the ticket runs (R17).
+    /// The agent confirms that all services of the ticket have stopped, so the ticket may be
+    /// released (R17).
     Stopped {
         ticket: TicketId,
         term: Term,
@@ -126,7 +130,8 @@ pub enum Input {
     Leave,
     /// This process will end soon. If it leads, it transfers the leadership.
     TransferLeadership,
-    /// The site runs this member on one of several nodes, and keeps it there until this time (R19).
+    /// At a site of many nodes: no other node will run this member before the given time, so this
+    /// node may answer peers until then (R19).
     ActiveUntil(HolderTime),
     /// The tenant's authority has revoked this member's certificates: it was removed, or another
     /// site has gone on alone.
@@ -138,7 +143,7 @@ pub enum Input {
 }
 
 /// Work for the driver, which must perform effects in order.
-#[allow(clippy::large_enum_variant)] // few are alive at a time, and all pass through once
+#[allow(clippy::large_enum_variant)] // effects are few and short-lived
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Append the records to the journal, and report `Input::Persisted` once they are durable.
@@ -166,7 +171,7 @@ pub enum Effect {
     },
     EntryApplied {
         index: LogIndex,
-        /// The leader's wall clock when it was appended.
+        /// The leader's wall clock when it appended the entry, in Unix milliseconds.
         wall_ms: u64,
         events: Vec<RegistryEvent>,
     },
@@ -207,9 +212,11 @@ struct JoinedState {
     failover: FailoverController,
     holder: Option<Holder>,
     durable_votes: BTreeSet<FenceTarget>,
-    /// Entries up to this index are replayed from disk, so their moves raise no alarm.
+    /// Entries up to this index are replayed from disk, so they do not raise `Alarm::TicketsMoved`
+    /// again.
     last_index_at_start: LogIndex,
-    /// Set while leading. Decisions wait until this entry is applied.
+    /// The first entry of this member's Raft term, if it leads. It proposes nothing until that
+    /// entry is applied, because its registry may be outdated until then.
     leader_noop_index: Option<LogIndex>,
     active_config: Configuration,
     config_index: ConfigIndex,
@@ -223,7 +230,7 @@ struct JoinedState {
 struct Peer {
     is_connected: bool,
     hello: Option<Hello>,
-    /// Limits the rate of hellos that request a missing hello or a store confirmation.
+    /// When this member last asked the peer for a hello. Used to limit the rate of such requests.
     hello_requested_at: Option<VoterTime>,
     cluster: ClusterId,
 }
@@ -247,13 +254,13 @@ struct JournalProgress {
     ledger_records: u64,
     last_issued: PersistId,
     last_durable: PersistId,
-    /// Counted over the store's lifetime, like `durable_records`.
+    /// The number of records handed to the driver, counted over the store's whole lifetime.
     issued_records: u64,
     durable_records: u64,
-    /// The record count in messages that wait for the pending writes. Writes that only record the
-    /// ages of other stores do not raise it.
+    /// The record count that this member reports in messages that wait for the pending writes.
+    /// Writes that only record the counters of other stores do not raise it.
     announced_issued_records: u64,
-    /// The record count in messages that leave at once.
+    /// The record count that this member reports in messages that do not wait for a write.
     announced_durable_records: u64,
 }
 
@@ -291,7 +298,7 @@ pub struct Member {
     rollback_check: RollbackCheck,
     commands: commands::PendingCommands,
     /// The partly received initial state of a newly admitted member.
-    incoming_state: Option<bootstrap::IncomingState>,
+    incoming_state: Option<bootstrap::IncomingInitialState>,
     readiness: Option<Readiness>,
     queued_records: Vec<MemberRecord>,
     checkpoint_due: bool,
@@ -301,7 +308,7 @@ pub struct Member {
     deferred_reports: Vec<Effect>,
     journal: JournalProgress,
     leader: Option<MemberName>,
-    /// The sender of the last entries, and its commit index.
+    /// The leader that sent the most recent append, and the commit index in that append.
     leader_commit: Option<(MemberId, LogIndex)>,
     was_caught_up: bool,
     raised_alarm_keys: BTreeSet<String>,
@@ -362,7 +369,8 @@ impl Member {
             signing: signing::SigningState::new(scheme),
             settings,
         };
-        let newer_age = durable.observed_stores.get(&member.settings.store).map(|(age, _)| *age);
+        let newer_counters =
+            durable.observed_stores.get(&member.settings.store).map(|(age, _)| *age);
         if durable.identity.is_some() {
             member.init_joined_state(durable, now)?;
             let is_sole_voter = member
@@ -371,12 +379,12 @@ impl Member {
                 .is_some_and(|joined| joined.ledger.configuration().0.voters.len() == 1);
             member.participation =
                 if is_sole_voter { Participation::Active } else { Participation::ConfirmingStore };
-            if let Some(observed_age) = newer_age {
-                let (local_age, reported_by) =
+            if let Some(observed_counters) = newer_counters {
+                let (local_counters, reported_by) =
                     (member.settings.store_age, member.settings.name.clone());
                 member.take_out_of_service(Alarm::StoreRolledBack {
-                    local_age,
-                    observed_age,
+                    local_counters,
+                    observed_counters,
                     reported_by,
                 });
             }
@@ -390,8 +398,6 @@ impl Member {
         }
         Ok(member)
     }
-
-    // ----- accessors ------------- -------------------------------------------------------
 
     pub fn settings(&self) -> &MemberSettings {
         &self.settings
@@ -437,8 +443,9 @@ impl Member {
     pub fn peer_hello(&self, name: &MemberName) -> Option<&Hello> {
         self.peers.get(name).filter(|p| p.is_connected).and_then(|p| p.hello.as_ref())
     }
-    /// Returns true if a ticket waits for the proof, or the session has been silent so long that
-    /// its site is stopping.
+    /// Returns true if a proof of power-off would be useful: either a ticket that `session` lost is
+    /// blocked until one arrives, or the session has been silent for so long that its site must be
+    /// stopping its services.
     pub fn needs_power_off_proof(&self, now: ClockReadings, session: SessionId) -> bool {
         let Some(joined) = &self.joined else { return false };
         let voters = joined.ledger.configuration().0.voter_ids();
@@ -462,8 +469,6 @@ impl Member {
         joined.failover.check_eligibility(&context, &joined.registry, t, site)
     }
 
-    // ----- step --------------------------------------------------------------------------
-
     /// Handles one input and all work that follows from it. Drain `poll_effect` afterwards.
     pub fn step(&mut self, now: ClockReadings, input: Input) {
         self.wall_ms = now.wall_ms;
@@ -471,7 +476,7 @@ impl Member {
             Input::Tick => {
                 self.activate_if_confirmed(now);
                 if self.rollback_check.persist_at.is_some_and(|at| at <= now.voter) {
-                    self.persist_store_ages();
+                    self.persist_store_counters();
                 }
             }
             Input::PeerUp(name) => self.on_peer_connected(&name),
@@ -624,8 +629,8 @@ impl Member {
             local_id,
             min_election_timeout: min,
             max_election_timeout: max,
-            // Two thirds of a site's minimum election timeout. A heartbeat costs an arbitrator as
-            // much as a renewal, and no step of a takeover waits for one.
+            // This is two thirds of a site's minimum election timeout. More frequent heartbeats
+            // would not speed up a takeover, and each costs an arbitrator as much as a renewal.
             heartbeat_interval: timing.election_timeout / 3,
             seed: self.settings.seed,
             voter_change_delay: timing.promise,
@@ -633,7 +638,8 @@ impl Member {
         }
     }
 
-    /// A promise time T must be durable before it is promised (R1).
+    /// Records a promise time that is longer than any before. A voter may promise it only once it
+    /// is durable (R1), because the voter must wait that long after a restart.
     fn persist_max_promise(&mut self, promise: Duration) {
         let due =
             self.joined.as_ref().is_some_and(|joined| promise > joined.promises.max_promise());

@@ -79,7 +79,7 @@ impl Member {
             Command::RecordTicket { name, site, update } if update.is_within_bounds() => {
                 Ok(vec![Op::RecordTicket { ticket: self.require_ticket(&name)?.id, site, update }])
             }
-            // No follower would decode such an entry.
+            // The update exceeds its size limits, so followers would refuse to decode the entry.
             Command::RecordSite { .. } | Command::RecordTicket { .. } => Err(build_refusal(
                 RefusalCode::Invalid,
                 "the record is too long",
@@ -104,9 +104,9 @@ impl Member {
         }
     }
 
-    /// R10 for one ticket: the grant to the named successor goes into the same batch as the
-    /// release. If a handover was cancelled too late, the same site gets the ticket under a new
-    /// term.
+    /// Returns the grant that goes into the same entry as the ticket's release, as R10 does for an
+    /// expiry. It goes to the successor of the handover. If the handover was cancelled too late to
+    /// prevent the release, the same site gets the ticket under a new term.
     pub(super) fn successor_grant(
         &self,
         now: ClockReadings,
@@ -149,8 +149,8 @@ impl Member {
         })
     }
 
-    /// With a `successor`, a handover to that site must be under way. With `None`, no handover may
-    /// be.
+    /// Checks that the ticket is still held under `term`. If `successor` is given, a handover to
+    /// that site must be under way. Otherwise the ticket must have no handover.
     fn require_term_and_successor(
         &self,
         name: &TicketName,
@@ -193,8 +193,8 @@ impl Member {
                 remedy!("freeze is allowed only with mode manual"),
             ));
         }
-        // Services started under `freeze` have no guard and no gate, so no lease expiry would stop
-        // them.
+        // The policy cannot change away from `freeze` while the services may still run. They were
+        // started without a guard or a gate, so the end of the lease would not stop them.
         let unguarded = |ticket: &Ticket| {
             let lapsed = matches!(
                 ticket.ownership,
@@ -317,7 +317,8 @@ impl Member {
                 remedy!("nothing to do"),
             )),
             Some(ActiveGrant { term, .. }) => {
-                // A dead site's promises last for T, so the holder could stop for a dead successor.
+                // A dead site looks eligible until its promises run out. Require a connection too,
+                // so that the holder does not stop its services for a dead successor.
                 if *to != self.settings.name && !self.peers.get(to).is_some_and(|p| p.is_connected)
                 {
                     let reason = format!("{to} is not connected to the leader now");
@@ -355,7 +356,7 @@ impl Member {
         })
     }
 
-    /// Sessions of a site whose lost tickets are still free.
+    /// Returns the sessions of `site` that have lost a ticket which has not been granted again.
     pub(super) fn lost_sessions(&self, site: &MemberName) -> BTreeSet<SessionId> {
         let mut sessions = BTreeSet::new();
         for ticket in self.registry().into_iter().flat_map(Registry::tickets) {

@@ -30,14 +30,16 @@ impl Member {
             return;
         }
         let Envelope { cluster, from: id, age, message } = envelope;
-        // Drop a message from an opening of the store that no hello has announced. It could not
-        // expose an older copy later, so nothing may depend on it.
+        // If the sender has reopened its store since its last hello, drop its messages until a new
+        // hello arrives (R5b). Their record counts cannot be tracked yet, so a later rollback of
+        // that store would go unnoticed.
         let hello = self.peers.get(from).and_then(|p| p.hello.as_ref());
-        let is_unannounced = hello.is_some_and(|holder| age.open_count > holder.store_open_count);
+        let is_unannounced =
+            hello.is_some_and(|last_hello| age.open_count > last_hello.store_open_count);
         if is_unannounced && !matches!(message, Message::Hello(_)) {
             return;
         }
-        self.observe_store_age(now, from, id, age);
+        self.observe_store_counters(now, from, id, age);
         match message {
             Message::Hello(hello) => {
                 return self.handle_hello(now, from, cluster, id, age.record_count, &hello);
@@ -60,7 +62,8 @@ impl Member {
         if cluster != joined.cluster || self.participation != Participation::Active {
             match message {
                 Message::Renew(renew) => self.refuse_renewal(now, from, renew),
-                // A site sends this only once per connection, and this member will need it soon.
+                // Keep the report although this member is not active yet, because a site repeats it
+                // only to the leader or on a new connection.
                 Message::Readiness(report)
                     if cluster == joined.cluster
                         && self.participation == Participation::ConfirmingStore =>
@@ -110,8 +113,8 @@ impl Member {
                 self.queue_message(from, Lane::Datagram, Message::RenewResponse(response), false);
             }
             Message::RenewResponse(response) => {
-                if let Some(holder) = &mut joined.holder {
-                    holder.handle_renewal_response(now.holder, id, &response);
+                if let Some(last_hello) = &mut joined.holder {
+                    last_hello.handle_renewal_response(now.holder, id, &response);
                 }
             }
             Message::FenceRequest { target } => {
@@ -133,7 +136,7 @@ impl Member {
         }
     }
 
-    /// Tells remote fencing how long a voter's timers still run.
+    /// Tells remote fencing how much longer `voter` must wait before it may vote to fence `target`.
     pub(super) fn record_voter_wait(
         &mut self,
         now: ClockReadings,
@@ -164,7 +167,8 @@ impl Member {
             verdict: RenewVerdict::Refused(reason),
         };
         let Some(joined) = &mut self.joined else { return refuse(RenewRefusal::NotReady) };
-        // A forced grant counts once it is on disk, and until a greater generation appears.
+        // After a forced grant, this site promises only while it leads. Before that, the grant may
+        // not be on disk. Afterwards, a higher generation has overruled it.
         if joined.is_alone_after_forced_grant() && !joined.is_ready_leader() {
             return refuse(RenewRefusal::NotReady);
         }
@@ -230,9 +234,9 @@ impl Member {
     }
 
     /// Writes a vote together with the commit index at which it was cast. Otherwise a restart could
-    /// take this member back to an earlier registry. There, a session that the fenced one
-    /// superseded would be open again, and the member would promise it (R3). The model found this
-    /// in the scope restart-on-ledger.
+    /// take this member back to an earlier registry, in which the predecessor of the fenced session
+    /// is still open. The member would then promise that predecessor, which breaks R3. The model
+    /// checker found this in its `restart-on-ledger` scope.
     pub(super) fn persist_fence_vote(&mut self, now: ClockReadings, vote: FenceVote) {
         if rules::r3_vote_records_commit() {
             if let Some(joined) = &mut self.joined {

@@ -1,4 +1,4 @@
-//! Tracks the age of each member's store, to detect older copies (R5b).
+//! Detects stores that were rolled back to an older copy, for example from a backup (R5b).
 //!
 //! A hello says how often the sender's store was opened, and every message says how many records it
 //! has. This member remembers both numbers. It writes them to disk no later than anything that
@@ -21,29 +21,37 @@ use crate::time::{ClockReadings, VoterTime};
 
 #[derive(Clone, Copy, Debug)]
 struct ObservedStore {
-    age: StoreAge,
-    /// The peer's process that reported `age`.
+    counters: StoreAge,
+    /// The peer's process that reported `counters`.
     incarnation: Incarnation,
-    /// The age last handed to the local journal.
-    recorded_age: StoreAge,
+    /// The value last written to the local journal. If `counters` differs, a new record is due.
+    recorded_counters: StoreAge,
 }
 
-/// The observed ages of peers' stores, and the peers' confirmations of the local store.
+/// The last known counters of the peers' stores, and the peers' confirmations of the local store.
 #[derive(Debug)]
 pub(super) struct RollbackCheck {
     observed_stores: BTreeMap<StoreId, ObservedStore>,
-    /// When to write the new ages of other stores, even if there is nothing else to write.
+    /// When to write the changed counters of other stores, even if there is nothing else to write.
     pub(super) persist_at: Option<VoterTime>,
     /// Filled only while the member waits for confirmation after a start.
     confirmed_by: BTreeSet<MemberName>,
-    /// From this time on, one confirmation is enough, because this store's promises have run out.
+    /// When all promises from before the restart have run out. From then on, one voter's
+    /// confirmation of the local store is enough (R5c).
     promises_expire_at: VoterTime,
 }
 
 impl RollbackCheck {
     pub(super) fn new(durable: &DurableState, now: VoterTime) -> Self {
-        let restore = |(store, (age, incarnation)): (&StoreId, &(StoreAge, Incarnation))| {
-            (*store, ObservedStore { age: *age, incarnation: *incarnation, recorded_age: *age })
+        let restore = |(store, (counters, incarnation)): (&StoreId, &(StoreAge, Incarnation))| {
+            (
+                *store,
+                ObservedStore {
+                    counters: *counters,
+                    incarnation: *incarnation,
+                    recorded_counters: *counters,
+                },
+            )
         };
         Self {
             observed_stores: durable.observed_stores.iter().map(restore).collect(),
@@ -53,7 +61,8 @@ impl RollbackCheck {
         }
     }
 
-    /// When one confirmation becomes enough. `None` if no voter has confirmed this store yet.
+    /// Returns when this member may become active without further confirmations (R5c). `None` if no
+    /// voter has confirmed its store yet.
     pub(super) fn confirmation_deadline(&self) -> Option<VoterTime> {
         (!self.confirmed_by.is_empty()).then_some(self.promises_expire_at)
     }
@@ -63,7 +72,7 @@ impl RollbackCheck {
     pub(super) fn is_current_hello(&self, hello: &Hello) -> bool {
         self.observed_stores
             .get(&hello.store)
-            .is_none_or(|s| s.age.open_count <= hello.store_open_count)
+            .is_none_or(|s| s.counters.open_count <= hello.store_open_count)
     }
 
     /// Returns a journal record for each observed store, and marks it as recorded.
@@ -72,20 +81,20 @@ impl RollbackCheck {
         self.observed_stores.iter_mut().map(|(store, s)| s.take_record(*store))
     }
 
-    /// Like `record_all`, but only for stores whose age has changed since their last record.
+    /// Like `record_all`, but only for stores whose counters have changed since their last record.
     fn record_changed(&mut self) -> impl Iterator<Item = MemberRecord> {
         self.persist_at = None;
         self.observed_stores
             .iter_mut()
-            .filter(|(_, s)| s.age != s.recorded_age)
+            .filter(|(_, s)| s.counters != s.recorded_counters)
             .map(|(store, s)| s.take_record(*store))
     }
 }
 
 impl ObservedStore {
     fn take_record(&mut self, store: StoreId) -> MemberRecord {
-        self.recorded_age = self.age;
-        MemberRecord::ObservedStore { store, age: self.age, incarnation: self.incarnation }
+        self.recorded_counters = self.counters;
+        MemberRecord::ObservedStore { store, age: self.counters, incarnation: self.incarnation }
     }
 }
 
@@ -112,7 +121,8 @@ impl Member {
             let has_confirmed = self.rollback_check.confirmed_by.contains(name);
             if !has_confirmed && peer.hello_requested_at.is_none_or(|at| now.voter >= at + interval)
             {
-                // Skip the first time: the connection's hello has just asked the peer.
+                // The first round only starts the timer, because a hello was already sent when the
+                // peer connected.
                 if peer.hello_requested_at.replace(now.voter).is_some() && !is_inactive {
                     due.push(name.clone());
                 }
@@ -131,10 +141,11 @@ impl Member {
         unconfirmed.filter_map(|(_, peer)| peer.hello_requested_at).min().map(|at| at + interval)
     }
 
-    /// Lets this member take part once it is sure that its store has lost nothing. Any other voter
-    /// could know of a loss, so all must confirm the store. One confirmation is enough if the
-    /// machine itself knows that nothing is missing. One is also enough after T, when every promise
-    /// of a newer copy has run out. So a voter that stays down keeps nobody from starting.
+    /// Lets this member take part once it is sure that its store has lost nothing (R5c). Any other
+    /// voter could know of a loss, so normally all must confirm the store. One confirmation is
+    /// enough if the boot marker shows that no record is missing. One is also enough after the
+    /// promise time T, when all promises of a newer copy have run out. So a voter that stays down
+    /// does not keep the others from starting.
     pub(super) fn activate_if_confirmed(&mut self, now: ClockReadings) {
         let Some(joined) = &self.joined else { return };
         if self.participation != Participation::ConfirmingStore
@@ -150,14 +161,18 @@ impl Member {
         if enough || others.all(|n| self.rollback_check.confirmed_by.contains(n)) {
             self.participation = Participation::Active;
             self.rollback_check.confirmed_by.clear();
-            self.persist_store_ages();
+            self.persist_store_counters();
         }
     }
 
     /// A peer has seen a newer copy of this store. Writes that to the store, because the peer may
     /// be unreachable after the next start.
-    pub(super) fn on_rollback_detected(&mut self, observed_age: StoreAge, reported_by: MemberName) {
-        let local_age = StoreAge {
+    pub(super) fn on_rollback_detected(
+        &mut self,
+        observed_counters: StoreAge,
+        reported_by: MemberName,
+    ) {
+        let local_counters = StoreAge {
             record_count: self.journal.announced_durable_records,
             ..self.settings.store_age
         };
@@ -165,57 +180,65 @@ impl Member {
             self.participation,
             Participation::OutOfService(Alarm::StoreRolledBack { .. })
         );
-        self.take_out_of_service(Alarm::StoreRolledBack { local_age, observed_age, reported_by });
+        self.take_out_of_service(Alarm::StoreRolledBack {
+            local_counters,
+            observed_counters,
+            reported_by,
+        });
         if is_new && self.joined.is_some() && rules::r5d_records_rollback() {
             let (store, incarnation) = (self.settings.store, self.settings.incarnation);
             let records =
-                vec![MemberRecord::ObservedStore { store, age: observed_age, incarnation }];
+                vec![MemberRecord::ObservedStore { store, age: observed_counters, incarnation }];
             let id = self.register_write(&records);
             self.effects.push_back(Effect::Persist { id, records });
         }
     }
 
-    /// Records the age of a peer's store, which each message carries. It is written to disk with
-    /// the next record, or after a short delay. There are three special cases:
-    /// - A late message may date from before its sender lost its store. It has the old member
-    ///   number.
-    /// - A store that was admitted over an existing connection first appears here, because it was
-    ///   unknown when its hello arrived.
-    /// - A late message from the peer's previous process says nothing about the current one.
-    pub(super) fn observe_store_age(
+    /// Records the open count and record count of a peer's store, which each message carries. They
+    /// are written to disk with the next record, or after a short delay. There are three special
+    /// cases:
+    /// - A late message from before its sender lost its store has the old member id, and is
+    ///   ignored.
+    /// - A late message from the peer's previous process is ignored too.
+    /// - A store that was admitted over an existing connection is first tracked here, because it
+    ///   was unknown when its hello arrived.
+    pub(super) fn observe_store_counters(
         &mut self,
         now: ClockReadings,
         from: &MemberName,
         id: MemberId,
-        claimed_age: StoreAge,
+        claimed_counters: StoreAge,
     ) {
         let Some(joined) = &self.joined else { return };
         let Some(hello) = self.peers.get(from).and_then(|p| p.hello.as_ref()) else { return };
-        let is_sender = |m: &&MemberInfo| rules::r20_may_report_store_age(from, &m.name);
+        let is_sender = |m: &&MemberInfo| rules::r20_may_report_store_counters(from, &m.name);
         let configured_store =
             joined.ledger.configuration().0.member(id).filter(is_sender).map(|m| m.store);
         if !rules::r5b_is_current_store(configured_store, hello.store) {
             return;
         }
-        if claimed_age != StoreAge::default() && claimed_age.open_count != hello.store_open_count {
+        if claimed_counters != StoreAge::default()
+            && claimed_counters.open_count != hello.store_open_count
+        {
             return;
         }
-        let record_count = claimed_age.record_count;
+        let record_count = claimed_counters.record_count;
         let is_new = match self.rollback_check.observed_stores.entry(hello.store) {
             Entry::Occupied(mut known) => {
                 let s = known.get_mut();
-                let same_process = s.age.open_count == hello.store_open_count
+                let same_process = s.counters.open_count == hello.store_open_count
                     && s.incarnation == hello.incarnation;
-                let has_grown = same_process && s.age.record_count < record_count;
-                s.age.record_count = if has_grown { record_count } else { s.age.record_count };
+                let has_grown = same_process && s.counters.record_count < record_count;
+                s.counters.record_count =
+                    if has_grown { record_count } else { s.counters.record_count };
                 has_grown
             }
             Entry::Vacant(entry) if rules::r5b_tracks_new_store() => {
-                let age = StoreAge { open_count: hello.store_open_count, record_count };
+                let counters = StoreAge { open_count: hello.store_open_count, record_count };
                 entry.insert(ObservedStore {
-                    age,
+                    counters,
                     incarnation: hello.incarnation,
-                    recorded_age: StoreAge::default(),
+                    recorded_counters: StoreAge::default(),
                 });
                 true
             }
@@ -227,9 +250,10 @@ impl Member {
         }
     }
 
-    /// Writes the ages of other stores that have changed. One of our records may depend on a peer's
-    /// message (an expiry depends on its vote), so both go into the same write.
-    pub(super) fn persist_store_ages(&mut self) {
+    /// Queues the changed counters of other stores for the next write. That write may depend on a
+    /// peer's state, as an expiry depends on its vote. The counters must then be on disk too, so
+    /// that a rollback of that peer is still detected after a restart.
+    pub(super) fn persist_store_counters(&mut self) {
         if self.participation != Participation::Active {
             self.rollback_check.persist_at = None; // an unconfirmed store must not be written
             return;
@@ -238,7 +262,8 @@ impl Member {
         self.queued_records.extend(changed);
     }
 
-    /// Returns this member's verdict on a peer's store, and records the store's age.
+    /// Decides whether the store in a peer's hello is known, unknown or rolled back. Also records
+    /// its counters if the peer is a member that has restarted.
     pub(super) fn evaluate_peer_store(
         &mut self,
         from: &MemberName,
@@ -247,22 +272,23 @@ impl Member {
         record_count: u64,
         hello: &Hello,
     ) -> StoreVerdict {
-        let claimed_age = StoreAge { open_count: hello.store_open_count, record_count };
+        let claimed_counters = StoreAge { open_count: hello.store_open_count, record_count };
         let known = self.rollback_check.observed_stores.get(&hello.store).copied();
         let same_process = known.is_some_and(|s| {
-            s.age.open_count == claimed_age.open_count && s.incarnation == hello.incarnation
+            s.counters.open_count == claimed_counters.open_count
+                && s.incarnation == hello.incarnation
         });
         if let Some(s) = known
             && !same_process
-            && !rules::r5c_confirms_store(s.age.can_precede(claimed_age))
+            && !rules::r5c_confirms_store(s.counters.can_precede(claimed_counters))
         {
             let alarm = Alarm::PeerStoreRolledBack {
                 member: from.clone(),
-                claimed_age,
-                observed_age: s.age,
+                claimed_counters,
+                observed_counters: s.counters,
             };
             self.raise_alarm_once(&format!("older {from} {}", hello.incarnation), alarm);
-            return StoreVerdict::Outdated { newest_age: s.age };
+            return StoreVerdict::Outdated { newest_age: s.counters };
         }
         let Some(joined) = &self.joined else { return StoreVerdict::Unknown };
         // A member stays known until its removal is committed.
@@ -276,17 +302,19 @@ impl Member {
         if is_member && !same_process {
             let (store, incarnation) = (hello.store, hello.incarnation);
             // A store that reports no count has at least the records that it had before.
-            let min_records = known.map_or(0, |s| s.age.record_count);
-            let age =
-                StoreAge { record_count: claimed_age.record_count.max(min_records), ..claimed_age };
-            let recorded_age = StoreAge::default();
+            let min_records = known.map_or(0, |s| s.counters.record_count);
+            let counters = StoreAge {
+                record_count: claimed_counters.record_count.max(min_records),
+                ..claimed_counters
+            };
+            let recorded_counters = StoreAge::default();
             self.rollback_check
                 .observed_stores
-                .insert(store, ObservedStore { age, incarnation, recorded_age });
-            self.persist_store_ages();
+                .insert(store, ObservedStore { counters, incarnation, recorded_counters });
+            self.persist_store_counters();
         }
-        // A founding or admitted member may still be waiting for its configuration. Any other valid
-        // store names its own member number.
+        // A member that is still waiting for the founding entry or its initial state does not know
+        // its id yet. Any other member must send the id that belongs to its store.
         let is_joining = is_member && cluster == ClusterId::default();
         if id_matches || is_joining { StoreVerdict::Known } else { StoreVerdict::Unknown }
     }

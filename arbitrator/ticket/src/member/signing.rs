@@ -57,17 +57,16 @@ impl Member {
         Some(SignedStatement::new(&*self.signing.scheme, cluster, local_id, statement))
     }
 
-    // ----- keys --------------------------------------------------------------------------
-
     /// Writes the private key of a new store. The ledger never replaces a key, so the public key
-    /// must not leave before this write is durable.
+    /// must not be sent before this write is durable.
     pub(super) fn persist_signing_key(&mut self) {
         let records = vec![MemberRecord::SigningKey];
         let id = self.register_write(&records);
         self.effects.push_back(Effect::Persist { id, records });
     }
 
-    /// Checks this member's key in the ledger. An admitted member offers it until it is there.
+    /// Takes this member out of service if the ledger has a wrong key for it. If the ledger has
+    /// none yet, periodically sends the key to the sites, which can vouch for it.
     pub(super) fn check_or_offer_key(&mut self, now: ClockReadings) {
         let Some(joined) = &self.joined else { return };
         if self.participation != Participation::Active {
@@ -109,8 +108,6 @@ impl Member {
         }
     }
 
-    // ----- outgoing statements - ---------------------------------------------------------
-
     pub(super) fn sign_and_submit(&mut self, now: ClockReadings, statement: Statement) {
         if let Some(signed) = self.sign(statement) {
             let command = Command::Signed { statements: vec![signed], note: String::new() };
@@ -122,8 +119,9 @@ impl Member {
         self.signing.unsigned_releases.insert((session, ticket), term);
     }
 
-    /// A few releases leave at once. More wait for the next window and share signatures, so that
-    /// thousands of them leave time for renewals.
+    /// Signs and submits the queued releases, with a limited number of signatures per time window.
+    /// The rest wait for the next window and share signatures, so that thousands of releases do not
+    /// delay renewals.
     pub(super) fn submit_queued_releases(&mut self, now: ClockReadings) {
         while let Some(&(session, _)) = self.signing.unsigned_releases.keys().next() {
             let SigningState { rate_window: window, unsigned_releases: releases, .. } =
@@ -150,7 +148,8 @@ impl Member {
         }
     }
 
-    /// Signs an operator's confirmation for the ended sessions that wait for it.
+    /// Turns an operator's `ConfirmDown` into signed statements, one for each ended session of that
+    /// site whose lost tickets are still free. Returns other commands unchanged.
     pub(super) fn sign_if_confirm_down(&self, command: Command) -> Command {
         let Command::ConfirmDown { site, proof, note } = &command else { return command };
         let open =
@@ -188,7 +187,8 @@ impl Member {
         }
     }
 
-    /// Asks for a vote. A proof of power-off travels with the signature of the site that got it.
+    /// Asks `voter` for a fence vote. If there is a signed proof of power-off, sends that as the
+    /// request, so that the voter may skip its timer.
     pub(super) fn request_fence_vote(
         &mut self,
         voter: MemberId,
@@ -206,8 +206,6 @@ impl Member {
             false,
         );
     }
-
-    // ----- incoming statements-----------------------------------------------------------
 
     /// Accepts a fence vote, or a proof of power-off, which also serves as a request for a vote.
     pub(super) fn handle_signed_message(

@@ -68,8 +68,8 @@ impl Member {
         self.assert_invariants(now);
     }
 
-    /// Resends this site's readiness to the leader every T. A report may be lost, or the leader may
-    /// be new.
+    /// Resends this site's readiness to the leader once per promise time T, because a report may
+    /// have been lost or the leader may be new.
     pub(super) fn resend_readiness_if_due(&mut self, now: ClockReadings) {
         let Some(joined) = &self.joined else { return };
         if self.readiness.is_none() || now.voter < self.next_readiness_at {
@@ -85,7 +85,7 @@ impl Member {
     pub(super) fn drive_ledger(&mut self, now: ClockReadings) -> bool {
         let Some(joined) = &mut self.joined else { return false };
         if self.participation == Participation::Active
-            && joined.ledger.next_tick_at().is_some_and(|registry| registry <= now.voter)
+            && joined.ledger.next_tick_at().is_some_and(|tick_at| tick_at <= now.voter)
         {
             joined.ledger.tick(now.voter);
         }
@@ -159,8 +159,8 @@ impl Member {
     pub(super) fn sync_configuration(&mut self) {
         let Some(joined) = &mut self.joined else { return };
         let (newest, index) = joined.ledger.configuration();
-        // Compare the index too: renewal responses name a configuration even if its content is
-        // unchanged (R12).
+        // A new index matters even if the content is unchanged, because the holder compares it with
+        // the index in renewal responses (R12).
         if index == joined.config_index && *newest == joined.active_config {
             return;
         }
@@ -171,7 +171,7 @@ impl Member {
             holder.set_configuration(index, newest.voter_ids(), newest.timing);
         }
         let promise = newest.timing.promise;
-        joined.ledger.set_voter_change_delay(wait); // R11, by the larger T
+        joined.ledger.set_voter_change_delay(wait); // R11: covers old and new promises
         self.effects.push_back(Effect::Reconfigured);
         self.persist_max_promise(promise);
     }
@@ -218,7 +218,8 @@ impl Member {
             let Some(entry) = joined.ledger.entry(next).cloned() else { break };
             joined.ops_since_snapshot += entry.weight();
             if let (Payload::Noop, Some(holder)) = (&entry.payload, &mut joined.holder) {
-                // A new leader drops session requests that arrive before it has applied this entry.
+                // A new leader drops session requests until it has applied its no-op entry, so a
+                // pending request is repeated now.
                 holder.expedite_session_request();
             }
             let events = joined.registry.apply_signed(&entry, &*self.signing.scheme);
@@ -377,7 +378,8 @@ impl Member {
                     has_device_proof,
                 } => {
                     if has_device_proof {
-                        self.record_local_device_proof(session); // kept only while this site votes
+                        // The proof is kept only while this site is a voter, so record it again.
+                        self.record_local_device_proof(session);
                     }
                     self.request_fence_vote(voter, FenceTarget::Session(session), has_device_proof);
                 }
@@ -441,8 +443,9 @@ impl Member {
                 self.submit_local_revokes(now);
                 self.submit_divergences(now);
             }
-            // A new session must supersede that of the previous process, which an outdated registry
-            // may lack. Otherwise the tickets would stay with the old session until it expires.
+            // Open no session until the registry has caught up. An outdated registry may lack the
+            // previous process's session, which the new one must supersede to take over its
+            // tickets.
             HolderRequest::OpenSession(_) if !self.was_caught_up => {}
             HolderRequest::OpenSession(supersedes) => {
                 let after = self

@@ -6,8 +6,8 @@ use crate::entry::{Entry, FailoverMode, LossPolicy, Op, Payload, Policy, Regrant
 use crate::ids::{ClusterId, Generation, Incarnation, LogIndex, RaftTerm, RenewalSeq, StoreId};
 use crate::timing::Profile;
 
-/// The largest T of these tests.
-const T: Duration = Duration::from_secs(10);
+/// The longest promise time that the fixture's voter has on disk, and so may promise.
+const MAX_PROMISE: Duration = Duration::from_secs(10);
 const LOCAL_ID: MemberId = MemberId(1);
 const LEADER: MemberId = MemberId(2);
 
@@ -49,16 +49,16 @@ fn default_policy() -> Policy {
     }
 }
 
-struct Fixture {
+struct VoterFixture {
     voter: Promises,
     registry: Registry,
 }
 
-impl Fixture {
-    /// The voter started at 0: its quarantine ends at 10 s.
+impl VoterFixture {
+    /// The voter starts at 0 s, so its wait after a restart (R4) ends at 10 s.
     fn new() -> Self {
         Self {
-            voter: Promises::new(LOCAL_ID, at_secs(0), T, BTreeMap::new()),
+            voter: Promises::new(LOCAL_ID, at_secs(0), MAX_PROMISE, BTreeMap::new()),
             registry: Registry::new(two_site_configuration().with_simulated_keys()),
         }
     }
@@ -136,7 +136,7 @@ const PAST_QUARANTINE_SECS: u64 = 100;
 
 #[test]
 fn fence_vote_waits_until_renewed_promise_expires() {
-    let mut fixture = Fixture::new();
+    let mut fixture = VoterFixture::new();
     let session = fixture.open_session("paris");
     let target = FenceTarget::Session(session);
     let verdict = fixture.renew(at_secs(PAST_QUARANTINE_SECS), session, seconds(8));
@@ -168,14 +168,14 @@ fn fence_vote_waits_until_renewed_promise_expires() {
 
 #[test]
 fn larger_promise_is_refused_until_durable() {
-    let mut fixture = Fixture::new();
+    let mut fixture = VoterFixture::new();
     let session = fixture.open_session("paris");
     assert_eq!(
         fixture.renew(at_secs(1), session, seconds(11)),
         RenewVerdict::Refused(RenewRefusal::NotReady)
     );
     assert_eq!(
-        expect_promised(&fixture.renew(at_secs(1), session, T)),
+        expect_promised(&fixture.renew(at_secs(1), session, MAX_PROMISE)),
         [],
         "the largest itself is durable"
     );
@@ -188,42 +188,42 @@ fn larger_promise_is_refused_until_durable() {
 
 #[test]
 fn refusal_distinguishes_ended_from_unknown_session() {
-    let mut fixture = Fixture::new();
+    let mut fixture = VoterFixture::new();
     let (ended, open) = (fixture.open_session("paris"), fixture.open_session("rome"));
     // An ended session stays in the registry while a lost ticket refers to it.
     fixture.grant_new_ticket(ended);
     fixture.expire_session(ended);
     assert_ne!(fixture.registry.session(ended).unwrap().state, SessionState::Open);
     assert_eq!(
-        fixture.renew(at_secs(1), ended, T),
+        fixture.renew(at_secs(1), ended, MAX_PROMISE),
         RenewVerdict::Refused(RenewRefusal::SessionEnded)
     );
     let applied = fixture.registry.last_applied();
     assert_eq!(
-        fixture.renew(at_secs(1), SessionId(applied.0), T),
+        fixture.renew(at_secs(1), SessionId(applied.0), MAX_PROMISE),
         RenewVerdict::Refused(RenewRefusal::SessionEnded)
     );
     assert_eq!(
-        fixture.renew(at_secs(1), SessionId(1), T),
+        fixture.renew(at_secs(1), SessionId(1), MAX_PROMISE),
         RenewVerdict::Refused(RenewRefusal::SessionEnded)
     );
     let unseen = SessionId(applied.next().0);
     assert_eq!(
-        fixture.renew(at_secs(1), unseen, T),
+        fixture.renew(at_secs(1), unseen, MAX_PROMISE),
         RenewVerdict::Refused(RenewRefusal::UnknownSession)
     );
-    assert_eq!(expect_promised(&fixture.renew(at_secs(1), open, T)), []);
+    assert_eq!(expect_promised(&fixture.renew(at_secs(1), open, MAX_PROMISE)), []);
 }
 
 #[test]
 fn restart_blocks_fence_votes_for_max_promise() {
-    let mut fixture = Fixture::new();
+    let mut fixture = VoterFixture::new();
     let session = fixture.open_session("paris");
     let target = FenceTarget::Session(session);
-    fixture.voter = Promises::new(LOCAL_ID, at_secs(50), T, BTreeMap::new());
+    fixture.voter = Promises::new(LOCAL_ID, at_secs(50), MAX_PROMISE, BTreeMap::new());
     assert_eq!(fixture.voter.earliest_fence_time(target), at_secs(60), "R4");
     assert!(!fixture.may_fence(at_secs(59), target));
-    // A promise that ends within the quarantine does not shorten it.
+    // A promise that ends during the wait after a restart does not shorten that wait.
     fixture.renew(at_secs(51), session, seconds(2));
     assert_eq!(fixture.voter.earliest_fence_time(target), at_secs(60));
     assert!(fixture.may_fence(at_secs(60), target));
@@ -231,7 +231,7 @@ fn restart_blocks_fence_votes_for_max_promise() {
 
 #[test]
 fn fenced_session_is_never_promised_again() {
-    let mut fixture = Fixture::new();
+    let mut fixture = VoterFixture::new();
     let (session, other) = (fixture.open_session("paris"), fixture.open_session("rome"));
     let target = FenceTarget::Session(session);
     assert_eq!(fixture.voter.vote_on(target), None);
@@ -240,23 +240,23 @@ fn fenced_session_is_never_promised_again() {
     assert_eq!(fixture.voter.vote_on(target), Some(vote));
     assert_eq!(fixture.voter.votes().collect::<Vec<_>>(), [vote]);
     assert_eq!(
-        fixture.renew(at_secs(11), session, T),
+        fixture.renew(at_secs(11), session, MAX_PROMISE),
         RenewVerdict::Refused(RenewRefusal::Fenced),
         "R3"
     );
     assert_eq!(
-        expect_promised(&fixture.renew(at_secs(11), other, T)),
+        expect_promised(&fixture.renew(at_secs(11), other, MAX_PROMISE)),
         [],
         "other sessions are unaffected"
     );
     assert!(fixture.voter.has_active_promise(at_secs(12), other));
     // A running timer does not override a vote from before the restart.
     let fences = fixture.voter.fence_votes.clone();
-    fixture.voter = Promises::new(LOCAL_ID, at_secs(20), T, fences);
-    fixture.voter.on_session_opened(at_secs(20), session, T);
+    fixture.voter = Promises::new(LOCAL_ID, at_secs(20), MAX_PROMISE, fences);
+    fixture.voter.on_session_opened(at_secs(20), session, MAX_PROMISE);
     assert!(!fixture.voter.has_active_promise(at_secs(21), session), "fenced");
     assert_eq!(
-        fixture.renew(at_secs(21), session, T),
+        fixture.renew(at_secs(21), session, MAX_PROMISE),
         RenewVerdict::Refused(RenewRefusal::Fenced),
         "after a restart"
     );
@@ -265,18 +265,18 @@ fn fenced_session_is_never_promised_again() {
 #[test]
 #[should_panic(expected = "fence_only_after_timer (R2)")]
 fn early_fence_vote_panics() {
-    let mut fixture = Fixture::new();
+    let mut fixture = VoterFixture::new();
     let session = fixture.open_session("paris");
-    fixture.renew(at_secs(20), session, T);
+    fixture.renew(at_secs(20), session, MAX_PROMISE);
     fixture.fence(at_secs(29), FenceTarget::Session(session));
 }
 
 #[test]
 fn device_proof_skips_timer_and_is_recorded_in_vote() {
-    let mut fixture = Fixture::new();
+    let mut fixture = VoterFixture::new();
     let (session, other) = (fixture.open_session("paris"), fixture.open_session("rome"));
     let target = FenceTarget::Session(session);
-    fixture.renew(at_secs(20), session, T);
+    fixture.renew(at_secs(20), session, MAX_PROMISE);
     assert!(!fixture.may_fence(at_secs(21), target));
     assert!(fixture.voter.may_fence(at_secs(21), target, true, &fixture.registry));
     let vote = fixture.voter.cast_fence_vote(at_secs(21), target, true, &fixture.registry);
@@ -301,7 +301,7 @@ fn device_proof_skips_timer_and_is_recorded_in_vote() {
 
 #[test]
 fn a_session_counts_as_promised_from_its_opening() {
-    let mut fixture = Fixture::new();
+    let mut fixture = VoterFixture::new();
     let session = fixture.open_session("paris");
     fixture.voter.on_session_opened(at_secs(30), session, seconds(2));
     assert!(fixture.voter.has_active_promise(at_secs(39), session));
@@ -320,18 +320,18 @@ fn a_session_counts_as_promised_from_its_opening() {
 
 #[test]
 fn ticket_fence_needs_forced_revoke_and_expired_timer() {
-    let mut fixture = Fixture::new();
+    let mut fixture = VoterFixture::new();
     let session = fixture.open_session("paris");
     let (ticket, term) = fixture.grant_new_ticket(session);
     let target = FenceTarget::Ticket(ticket, term);
     assert!(!fixture.may_fence(at_secs(99), target), "no forced revoke has begun");
-    assert_eq!(expect_promised(&fixture.renew(at_secs(20), session, T)), []);
+    assert_eq!(expect_promised(&fixture.renew(at_secs(20), session, MAX_PROMISE)), []);
 
     fixture.start_forced_revoke((ticket, term));
     fixture.voter.on_forced_revoke_started(at_secs(30), ticket, term);
     fixture.voter.on_forced_revoke_started(at_secs(35), ticket, term);
     assert_eq!(
-        expect_promised(&fixture.renew(at_secs(31), session, T)),
+        expect_promised(&fixture.renew(at_secs(31), session, MAX_PROMISE)),
         [(ticket, term)],
         "R3: named"
     );
@@ -347,7 +347,7 @@ fn ticket_fence_needs_forced_revoke_and_expired_timer() {
     let vote = fixture.fence(at_secs(40), target);
     assert_eq!((vote.target, vote.basis), (target, Proof::Lapsed));
     assert_eq!(
-        expect_promised(&fixture.renew(at_secs(41), session, T)),
+        expect_promised(&fixture.renew(at_secs(41), session, MAX_PROMISE)),
         [(ticket, term)],
         "the session goes on"
     );
@@ -355,20 +355,20 @@ fn ticket_fence_needs_forced_revoke_and_expired_timer() {
 
 #[test]
 fn revoke_timer_defaults_to_voter_start_time() {
-    let mut fixture = Fixture::new();
+    let mut fixture = VoterFixture::new();
     let session = fixture.open_session("paris");
     let (ticket, term) = fixture.grant_new_ticket(session);
     fixture.start_forced_revoke((ticket, term));
-    fixture.voter = Promises::new(LOCAL_ID, at_secs(50), T, BTreeMap::new());
+    fixture.voter = Promises::new(LOCAL_ID, at_secs(50), MAX_PROMISE, BTreeMap::new());
     assert_eq!(fixture.voter.earliest_fence_time(FenceTarget::Ticket(ticket, term)), at_secs(60));
 }
 
 #[test]
 fn deferred_request_waits_for_timer_and_is_dropped_by_renewal() {
-    let mut fixture = Fixture::new();
+    let mut fixture = VoterFixture::new();
     let (session, other) = (fixture.open_session("paris"), fixture.open_session("rome"));
-    fixture.renew(at_secs(20), session, T);
-    fixture.renew(at_secs(25), other, T);
+    fixture.renew(at_secs(20), session, MAX_PROMISE);
+    fixture.renew(at_secs(25), other, MAX_PROMISE);
     assert_eq!(fixture.voter.next_vote_at(), None);
     for target in [session, other].map(FenceTarget::Session) {
         fixture.voter.defer_fence_request(target, LEADER, false);
@@ -378,7 +378,7 @@ fn deferred_request_waits_for_timer_and_is_dropped_by_renewal() {
     assert_eq!(fixture.voter.cast_due_votes(at_secs(29), &fixture.registry), []);
     assert_eq!(fixture.voter.next_vote_at(), Some(at_secs(30)), "it still waits");
     // Only the first session renews, which drops the request to fence it.
-    fixture.renew(at_secs(29), session, T);
+    fixture.renew(at_secs(29), session, MAX_PROMISE);
     assert_eq!(fixture.voter.next_vote_at(), Some(at_secs(35)), "one request is left");
     let due = fixture.voter.cast_due_votes(at_secs(35), &fixture.registry);
     let target = FenceTarget::Session(other);
@@ -392,9 +392,9 @@ fn deferred_request_waits_for_timer_and_is_dropped_by_renewal() {
 
 #[test]
 fn deferred_request_for_ended_session_is_dropped() {
-    let mut fixture = Fixture::new();
+    let mut fixture = VoterFixture::new();
     let session = fixture.open_session("paris");
-    fixture.renew(at_secs(20), session, T);
+    fixture.renew(at_secs(20), session, MAX_PROMISE);
     fixture.voter.defer_fence_request(FenceTarget::Session(session), LEADER, false);
     fixture.expire_session(session);
     assert_eq!(
@@ -407,7 +407,7 @@ fn deferred_request_for_ended_session_is_dropped() {
 
 #[test]
 fn deferred_requests_are_bounded() {
-    let mut fixture = Fixture::new();
+    let mut fixture = VoterFixture::new();
     for n in 0..=limits::MAX_PENDING_FENCES as u64 {
         fixture.voter.defer_fence_request(FenceTarget::Session(SessionId(n)), LEADER, true);
     }
@@ -416,14 +416,14 @@ fn deferred_requests_are_bounded() {
 
 #[test]
 fn snapshot_starts_timers_for_new_sessions_and_revokes() {
-    let mut fixture = Fixture::new();
+    let mut fixture = VoterFixture::new();
     let (known, unseen) = (fixture.open_session("paris"), fixture.open_session("rome"));
     let (ticket, term) = fixture.grant_new_ticket(known);
     fixture.start_forced_revoke((ticket, term));
     fixture.renew(at_secs(20), known, seconds(3));
     fixture.voter.on_snapshot_installed(at_secs(30), &fixture.registry, seconds(2));
     let fence_time =
-        |fixture: &Fixture, s| fixture.voter.earliest_fence_time(FenceTarget::Session(s));
+        |fixture: &VoterFixture, s| fixture.voter.earliest_fence_time(FenceTarget::Session(s));
     assert_eq!(
         (fence_time(&fixture, known), fence_time(&fixture, unseen)),
         (at_secs(23), at_secs(40)),
@@ -434,8 +434,9 @@ fn snapshot_starts_timers_for_new_sessions_and_revokes() {
         at_secs(40),
         "as if named now"
     );
-    // Other voters may have promised the larger T of the snapshot's configuration.
-    let mut fixture = Fixture::new();
+    // If the configured promise time exceeds this voter's maximum, the timer uses the longer one,
+    // because other voters may have promised it.
+    let mut fixture = VoterFixture::new();
     let session = fixture.open_session("paris");
     fixture.voter.on_snapshot_installed(at_secs(30), &fixture.registry, seconds(15));
     assert_eq!(fence_time(&fixture, session), at_secs(45));
@@ -443,7 +444,7 @@ fn snapshot_starts_timers_for_new_sessions_and_revokes() {
 
 #[test]
 fn prune_drops_only_ended_sessions_and_terms() {
-    let mut fixture = Fixture::new();
+    let mut fixture = VoterFixture::new();
     let (ended, open) = (fixture.open_session("paris"), fixture.open_session("rome"));
     let (ticket, term) = fixture.grant_new_ticket(open);
     let (free, free_term) = fixture.grant_new_ticket(ended);
@@ -451,7 +452,7 @@ fn prune_drops_only_ended_sessions_and_terms() {
     let later_term = Term::new(Generation(0), LogIndex(later.0));
     let old_term = Term::new(Generation(0), LogIndex(2));
     for session in [ended, open, later] {
-        fixture.voter.on_session_opened(at_secs(1), session, T);
+        fixture.voter.on_session_opened(at_secs(1), session, MAX_PROMISE);
     }
     fixture.fence(at_secs(20), FenceTarget::Session(ended));
     for (id, t) in [(ticket, term), (free, free_term), (ticket, old_term), (ticket, later_term)] {

@@ -9,7 +9,9 @@ use super::state::{
     FreeReason, Handover, Hold, Ownership, RegistryEvent, Session, SessionState, Ticket,
 };
 use super::{ActiveGrant, ProposedGrant, Registry, SkipReason, TicketChange};
-use crate::entry::{Entry, FenceTarget, FenceVote, Note, Op, Policy, Proof, Scope};
+use crate::entry::{
+    Entry, FenceTarget, FenceVote, Note, Op, Policy, Proof, ResolvedAttributeScope,
+};
 use crate::ids::{AttributeName, Incarnation, MemberName, SessionId, Term, TicketId, TicketName};
 use crate::{limits, rules};
 
@@ -262,11 +264,11 @@ impl Registry {
             return Err(SkipReason::SessionMismatch { ticket, holder, requested: session });
         }
         let by = site.clone();
-        let wanted = handover.as_ref().is_none_or(|h| h.to.is_some());
+        let needs_holder = handover.as_ref().is_none_or(|h| h.to.is_some());
         let successor = handover.as_ref().and_then(|h| h.to.clone());
         t.ownership = Ownership::Free {
             reason: FreeReason::Released { by: by.clone() },
-            needs_holder: wanted,
+            needs_holder,
             successor,
         };
         t.changed_at_ms = entry.wall_ms;
@@ -377,8 +379,8 @@ impl Registry {
         }
         match self.sessions.get_mut(&session).map(|s| &mut s.state) {
             Some(SessionState::Expired(p)) => *p = new_proof,
-            // The session lost a ticket by forced revoke and was superseded later. That ticket
-            // still waits for proof.
+            // A closed session may have lost a ticket by forced revoke while it was open. That
+            // ticket can still be waiting for the proof.
             Some(SessionState::Closed) => {}
             _ => return Err(SkipReason::SessionNotEnded(session)),
         }
@@ -454,7 +456,7 @@ impl Registry {
 
     fn set_attribute(
         &mut self,
-        scope: &Scope,
+        scope: &ResolvedAttributeScope,
         name: &AttributeName,
         value: Option<&String>,
     ) -> Result<RegistryEvent, SkipReason> {
@@ -464,7 +466,7 @@ impl Registry {
         let sites = self.site_names();
 
         match scope {
-            Scope::Site(site) => {
+            ResolvedAttributeScope::Site(site) => {
                 if !sites.contains(site) {
                     return Err(SkipReason::NoSuchSite(site.clone()));
                 }
@@ -472,7 +474,7 @@ impl Registry {
                 update_attribute_map(attributes, name.clone(), value)
                     .ok_or(SkipReason::TooManyAttributes)?;
             }
-            Scope::TicketAt(ticket, site) => {
+            ResolvedAttributeScope::TicketAt(ticket, site) => {
                 if !sites.contains(site) {
                     return Err(SkipReason::NoSuchSite(site.clone()));
                 }

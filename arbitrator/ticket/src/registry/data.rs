@@ -53,8 +53,8 @@ impl Ticket {
             Ownership::Held { handover, proof, .. } => {
                 handover.is_some() || *proof == Proof::Released
             }
-            Ownership::Free { reason: because, .. } => {
-                matches!(because, FreeReason::Released { .. })
+            Ownership::Free { reason, .. } => {
+                matches!(reason, FreeReason::Released { .. })
             }
         };
         TicketOwnership {
@@ -119,7 +119,8 @@ impl Ticket {
         }
     }
 
-    /// Outside a handover, the release waits for a standby only if the agent is shutting down.
+    /// Returns what the holder must wait for before it releases the ticket (D4). Without a
+    /// handover, it waits for a standby to catch up only if the agent is shutting down.
     pub fn release_condition(
         &self,
         local_site: &MemberName,
@@ -149,8 +150,8 @@ impl Ticket {
         }
     }
 
-    /// Lists an operator's options if a takeover would lose `count` units. The text ends with the
-    /// command.
+    /// Returns the advice for an operator if a takeover by `to` would lose `count` units of the
+    /// data's log. The text ends with the command that accepts this loss.
     pub fn accept_loss_remedy(&self, to: &MemberName, count: u64) -> Remedy {
         let counted = self.data.as_ref().filter(|_| count != ANY_LOSS);
         let size = counted.map_or("any".to_owned(), |data| format!("{:#}", data.amount(count)));

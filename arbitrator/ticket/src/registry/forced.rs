@@ -35,8 +35,8 @@ pub enum OverlapRisk {
 
 impl Registry {
     /// Begins the next generation, with `local_id` as its only voter and the others as learners.
-    /// Returns an entry for that position in the ledger. `None` if `local_id` is no member or no
-    /// generation is left.
+    /// Returns a no-op entry at the generation's first index, for use in the tickets' histories.
+    /// Returns `None` if `local_id` is not a member with a key, or the generations are exhausted.
     fn start_next_generation(
         &mut self,
         local_id: MemberId,
@@ -85,8 +85,9 @@ impl Registry {
 
     /// Grants `ticket` to the local site, whose agent runs as `incarnation`, in a new generation.
     ///
-    /// All other tickets keep their holders. They get terms of the new generation too: if the other
-    /// site has also forced and gives way, no ticket falls back to a smaller term.
+    /// All other tickets keep their holders, but get a term of the new generation too. The other
+    /// site may have forced one of them in a lower generation, and that ticket's term must not
+    /// decrease when the sites rejoin.
     pub(crate) fn with_forced_grant(
         mut self,
         (local_id, incarnation): (MemberId, Incarnation),
@@ -150,8 +151,8 @@ impl Registry {
         self.tickets().filter(|t| is_loser && held_by_both(t)).map(|t| t.id).collect()
     }
 
-    /// Until the other site of a pair has rejoined, only forced tickets may start, because that
-    /// site may have forced the rest.
+    /// Returns false if the other site of a pair has not rejoined since a forced grant, unless
+    /// `ticket` was granted by force. That site may have forced any other ticket for itself.
     pub(crate) fn may_start(&self, ticket: TicketId) -> bool {
         let forced =
             |t: &Ticket| matches!(t.ownership, Ownership::Held { proof: Proof::Operator, .. });
@@ -159,13 +160,14 @@ impl Registry {
             || self.ticket(ticket).is_some_and(forced)
     }
 
-    /// Returns true if missing renewals may end the session. In a pair, a ticket with loss policy
-    /// freeze outlives a partition, and a site that has forced one ticket leaves the others where
-    /// they are.
+    /// Returns true if the session may be expired for missing renewals. Only a pair of sites has
+    /// exceptions. A session that holds a ticket with loss policy `freeze` outlives a partition.
+    /// And after a forced grant, the absent site keeps its other tickets until it rejoins.
     pub(crate) fn may_expire(&self, session: SessionId) -> bool {
         let frozen = |t: &Ticket| t.policy.on_loss == LossPolicy::Freeze;
         let configuration = &self.configuration;
-        // A site that was admitted with an empty store cannot take its old session over.
+        // If a site was admitted again with an empty store, it cannot supersede its old session.
+        // That session must always be allowed to expire.
         let is_orphan = self
             .keyring
             .session_owners
@@ -198,8 +200,8 @@ impl Registry {
 }
 
 impl Ticket {
-    /// The site that yielded after both had forced a grant. Set until an operator has checked the
-    /// data.
+    /// Returns the site that was overruled after both sites of a pair had held this ticket during a
+    /// partition. The mark stays until an operator has checked the data.
     pub fn diverged_site(&self) -> Option<&MemberName> {
         self.records.iter().find_map(|(site, record)| record.diverged.then_some(site))
     }

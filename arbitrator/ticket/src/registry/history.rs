@@ -52,7 +52,8 @@ pub enum TicketChange {
     HeldInPlace(Note),
     /// Automatic moves are allowed again.
     Resumed,
-    /// Mode `observe` or `confirm` chose a site.
+    /// The failover controller chose a new holder, but did not grant the ticket because its mode is
+    /// `observe` or `confirm`.
     Proposed {
         to: MemberName,
         note: Note,

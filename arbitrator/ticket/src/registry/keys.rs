@@ -17,10 +17,11 @@ use crate::signature::{MemberKey, SignatureScheme, SignedStatement, Statement};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Keyring {
     keys: BTreeMap<MemberId, MemberKey>,
-    /// The member that signs for each session. A later member with the same name does not inherit
-    /// it.
+    /// The member that opened each session and signs for it. A later member with the same name does
+    /// not inherit the session.
     pub(super) session_owners: BTreeMap<SessionId, MemberId>,
-    /// A signed opening must name the signer's entry here, which prevents replay.
+    /// The last session that each member opened. A signed request to open a session must name it,
+    /// so an old request cannot be replayed.
     last_opened: BTreeMap<MemberId, SessionId>,
 }
 
@@ -36,7 +37,7 @@ impl Keyring {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AuthorizationError {
-    /// Another entry came first. This happens to honest leaders.
+    /// An earlier entry has made the operation obsolete. This can happen with an honest leader.
     Stale(SkipReason),
     /// A required signature is missing. An honest leader never writes such an entry.
     Forged(Forgery),
@@ -66,7 +67,8 @@ impl Registry {
         rules::r21_accepts_snapshot(keys.all(|(id, key)| self.member_key(*id) == Some(key)))
     }
 
-    /// A key does not count if a leader has since given its member another name or role.
+    /// Verifies the signature with the signer's key in the registry. Also returns false if the
+    /// configuration now lists the signer under another name or role than the key does.
     pub(crate) fn is_signature_valid(
         &self,
         scheme: &dyn SignatureScheme,

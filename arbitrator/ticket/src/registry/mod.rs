@@ -5,7 +5,7 @@
 //! mistaken. It then changes nothing, and every member reports it as skipped. Nothing that a peer
 //! sends can cause a panic here.
 //!
-//! Invariants, checked by [`Registry::assert_invariants`]:
+//! The preconditions of the operations in `apply.rs` keep these invariants:
 //! - A ticket has at most one holder, and its term only grows.
 //! - A ticket is granted only after a release or an expiry (R9).
 //! - An expiry needs fence votes from a majority of the configuration at that position in the log
@@ -49,14 +49,16 @@ pub struct Registry {
     configuration: Configuration,
     config_index: ConfigIndex,
     sessions: BTreeMap<SessionId, Session>,
-    /// Boxed, because ascending keys leave the nodes of the map half empty.
+    /// The tickets are boxed to save memory: ids are inserted in ascending order, which leaves the
+    /// nodes of a `BTreeMap` half empty.
     #[serde(deserialize_with = "crate::bounded::map::<_, _, _, { limits::MAX_TICKETS }>")]
     tickets: BTreeMap<TicketId, Box<Ticket>>,
     #[serde(deserialize_with = "crate::bounded::map::<_, _, _, { limits::MAX_TICKETS }>")]
     ticket_ids_by_name: BTreeMap<TicketName, TicketId>,
     next_ticket_id: TicketId,
     sites: BTreeMap<MemberName, Site>,
-    /// Tickets that need a holder or are in a one-move window. The leader checks them on each tick.
+    /// Tickets that need a holder, or are on hold after an automatic move. The leader checks these
+    /// on each tick, instead of scanning all tickets.
     watched_tickets: BTreeSet<TicketId>,
     /// Tickets under a forced revoke. Indexed because each renewal response lists them.
     revoking_tickets: BTreeSet<TicketId>,
@@ -147,7 +149,7 @@ impl Registry {
         grants.extend(self.session(session).into_iter().flat_map(|s| &s.revoked_grants));
         grants
     }
-    /// Tickets that need a holder or are in a one-move window.
+    /// Returns the tickets that need a holder, or are on hold after an automatic move.
     pub fn watched_tickets(&self) -> impl Iterator<Item = &Ticket> {
         self.watched_tickets.iter().filter_map(|id| self.ticket(*id))
     }
@@ -185,8 +187,8 @@ impl Registry {
 
     /// Applies the next entry as if it had every signature that it needs.
     ///
-    /// Use it only for an entry that the caller has made itself: a trial, a forced grant, or a step
-    /// of a model. Entries from the ledger go through [`Self::apply_signed`].
+    /// Use this only for an entry that the caller has made itself: a preview, a forced grant, or a
+    /// step of the model checker. Entries from the ledger go through [`Self::apply_signed`].
     pub fn apply_trusted(&mut self, entry: &Entry) -> Vec<RegistryEvent> {
         self.apply_with_authorizer(entry, |_, _| Ok(()))
     }
@@ -206,7 +208,8 @@ impl Registry {
         assert_eq!(entry.index, self.last_applied.next(), "entries are applied in order (R7)");
         self.last_applied = entry.index;
         let mut events = Vec::new();
-        // Only `new` reads founding keys, so a second founding entry cannot replace any.
+        // A founding entry is treated as a plain configuration here. Its keys are ignored, so a
+        // second founding entry cannot replace any key.
         if let Some(configuration) = entry.payload.configuration() {
             let removed = self.configuration.member_removed_by(configuration).cloned();
             self.configuration = configuration.clone();
@@ -231,8 +234,8 @@ impl Registry {
         events
     }
 
-    /// Updates `watched` and `revoking`. Only the touched tickets can have changed, so an entry
-    /// about one of 10,000 tickets does not scan the others.
+    /// Updates `watched_tickets` and `revoking_tickets`. Only the touched tickets can have changed,
+    /// so an entry about one of 10,000 tickets does not scan the others.
     fn update_ticket_indexes(&mut self, touched: &TouchedTickets) {
         if touched.all {
             self.watched_tickets.clear();
@@ -245,8 +248,8 @@ impl Registry {
         };
         for id in ids {
             let t = self.tickets.get(&id).map(Box::as_ref);
-            set_membership(&mut self.watched_tickets, id, t.is_some_and(Ticket::is_watched));
-            set_membership(
+            insert_or_remove(&mut self.watched_tickets, id, t.is_some_and(Ticket::is_watched));
+            insert_or_remove(
                 &mut self.revoking_tickets,
                 id,
                 t.is_some_and(Ticket::is_in_forced_revoke),
@@ -311,7 +314,7 @@ impl Registry {
     }
 }
 
-fn set_membership(set: &mut BTreeSet<TicketId>, id: TicketId, belongs: bool) {
+fn insert_or_remove(set: &mut BTreeSet<TicketId>, id: TicketId, belongs: bool) {
     if belongs {
         set.insert(id);
     } else {

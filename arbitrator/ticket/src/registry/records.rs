@@ -1,7 +1,7 @@
 //! Applies and reads the records of [`crate::report`].
 
 use super::{Registry, RegistryEvent, SkipReason, Ticket};
-use crate::entry::Scope;
+use crate::entry::ResolvedAttributeScope;
 use crate::ids::{MemberName, TicketId};
 use crate::limits::{MAX_EVACUATION_LOCKS, MAX_VOTERS};
 use crate::report::{Fault, SiteReport, SiteUpdate, StartReport, TicketRecord, TicketUpdate};
@@ -35,7 +35,7 @@ impl Registry {
                 locks.insert(*id, note.clone());
             }
         }
-        Ok(RegistryEvent::RecordUpdated { scope: Scope::Site(site.clone()) })
+        Ok(RegistryEvent::RecordUpdated { scope: ResolvedAttributeScope::Site(site.clone()) })
     }
 
     pub(super) fn update_ticket_record(
@@ -62,8 +62,8 @@ impl Registry {
             TicketUpdate::DrilledAt(seconds) => record.drilled_at = Some(seconds),
             TicketUpdate::Moved { to, took_ms } => _ = record.move_durations_ms.insert(to, took_ms),
         }
-        // A site without a vote may regain it, so its entries are dropped only when the map is
-        // full.
+        // Entries for sites that no longer vote are dropped only when the map is full, because such
+        // a site may become a voter again.
         if record.move_durations_ms.len() > MAX_VOTERS {
             record.move_durations_ms.retain(|to, _| sites.contains(to));
         }
@@ -75,7 +75,9 @@ impl Registry {
         }
         Ok(match update {
             TicketUpdate::Start(None) => RegistryEvent::StartCleared { ticket, site: site.clone() },
-            _ => RegistryEvent::RecordUpdated { scope: Scope::TicketAt(ticket, site.clone()) },
+            _ => RegistryEvent::RecordUpdated {
+                scope: ResolvedAttributeScope::TicketAt(ticket, site.clone()),
+            },
         })
     }
 }

@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Decision, Forgery, SkipReason, TicketChange};
 use crate::data::{DataEvent, ReplicationState};
-use crate::entry::{Entry, FailoverMode, Note, Policy, Proof, RegrantCondition, Scope, SiteState};
+use crate::entry::{
+    Entry, FailoverMode, Note, Policy, Proof, RegrantCondition, ResolvedAttributeScope, SiteState,
+};
 use crate::ids::{
     AttributeName, ConfigIndex, Incarnation, LogIndex, MemberName, SessionId, Term, TicketId,
     TicketName,
@@ -109,10 +111,12 @@ pub struct Ticket {
     /// The newest term ever granted.
     pub last_term: Term,
     pub hold: Option<Hold>,
-    /// The choice of mode `observe` or `confirm`. The next grant clears it.
+    /// The takeover that was chosen but not carried out, because the failover mode is `observe` or
+    /// `confirm`. The next grant clears it.
     pub proposed_grant: Option<ProposedGrant>,
     pub attributes: BTreeMap<(MemberName, AttributeName), String>,
-    /// Boxed, because each node of the map reserves room for eleven values.
+    /// The records are boxed to save memory, because even a `BTreeMap` with one entry reserves room
+    /// for eleven values.
     pub records: BTreeMap<MemberName, Box<TicketRecord>>,
     /// The leader's wall clock at the last change of ownership, for display only.
     pub changed_at_ms: u64,
@@ -295,11 +299,11 @@ pub enum RegistryEvent {
         mode: FailoverMode,
     },
     AttributeSet {
-        scope: Scope,
+        scope: ResolvedAttributeScope,
         name: AttributeName,
     },
     RecordUpdated {
-        scope: Scope,
+        scope: ResolvedAttributeScope,
     },
     /// An operator has cleared a failed start, so the site may try again.
     StartCleared {
@@ -334,10 +338,11 @@ pub enum RegistryEvent {
     },
 }
 
-/// The tickets that entries may have changed. Any index of tickets must update these.
+/// The tickets that the applied entries may have changed. It lets callers update their own state
+/// without scanning all tickets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TouchedTickets {
-    /// Set if a session started or ended, or the registry was replaced.
+    /// Any ticket may have changed, because a session has changed or the registry was replaced.
     pub all: bool,
     pub tickets: BTreeSet<TicketId>,
 }
@@ -372,13 +377,16 @@ impl TouchedTickets {
             | RegistryEvent::HoldChanged { ticket }
             | RegistryEvent::Proposed { ticket, .. }
             | RegistryEvent::StartCleared { ticket, .. }
-            | RegistryEvent::RecordUpdated { scope: Scope::TicketAt(ticket, _) }
-            | RegistryEvent::AttributeSet { scope: Scope::TicketAt(ticket, _), .. } => {
+            | RegistryEvent::RecordUpdated { scope: ResolvedAttributeScope::TicketAt(ticket, _) }
+            | RegistryEvent::AttributeSet {
+                scope: ResolvedAttributeScope::TicketAt(ticket, _),
+                ..
+            } => {
                 self.tickets.insert(*ticket);
             }
             RegistryEvent::ConfigurationChanged { .. }
-            | RegistryEvent::RecordUpdated { scope: Scope::Site(_) }
-            | RegistryEvent::AttributeSet { scope: Scope::Site(_), .. }
+            | RegistryEvent::RecordUpdated { scope: ResolvedAttributeScope::Site(_) }
+            | RegistryEvent::AttributeSet { scope: ResolvedAttributeScope::Site(_), .. }
             | RegistryEvent::SiteDeclared { .. }
             | RegistryEvent::MemberRemoved { .. }
             | RegistryEvent::Data { .. }

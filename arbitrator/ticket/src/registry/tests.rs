@@ -1,4 +1,4 @@
-//! The golden bytes of entries and snapshots, and the keys of a new registry.
+//! Tests of the registry's encoding, its signature checks, and the limits on its records.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -14,7 +14,8 @@ use crate::report::{SiteUpdate, TicketUpdate};
 use crate::signature::SimulatedScheme;
 use crate::timing::Profile;
 
-/// One line each: entries, commands, snapshot. A change needs a new wire and store version.
+/// Three lines of hex: the encoded entries, commands and snapshot. If these bytes change, the
+/// versions of the wire format and the store must be raised.
 const GOLDEN_HEX: &str = include_str!("../../tests/golden/registry.hex");
 
 fn parse_name<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {

@@ -22,11 +22,10 @@ use tierce_ticket::timing::Profile;
 
 pub(crate) use self::oracle::{AppliedEntries, Oracle};
 
-/// Minimum and maximum.
 pub(crate) const ELECTION_TIMEOUT_RANGE: (Duration, Duration) =
     (Duration::from_millis(100), Duration::from_millis(200));
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(30);
-/// The minimum time between two changes of voters (T in R11).
+/// Stands in for the promise time, which must pass between two changes of voters (R11).
 pub(crate) const VOTER_CHANGE_DELAY: Duration = Duration::from_millis(300);
 
 /// A member's store and process. `ledger` is `None` while the process is down.
@@ -36,14 +35,15 @@ pub(crate) struct Node {
     journal: Vec<Vec<u8>>,
     /// Records that a crash may lose, oldest first.
     unsynced: VecDeque<Vec<u8>>,
-    /// Both counts restart at zero with the process.
+    /// This count and `synced_records` start again from zero when the member restarts.
     emitted_records: u64,
     synced_records: u64,
     /// Each message is sent once `synced_records` reaches the count stored with it.
     messages_awaiting_sync: VecDeque<(u64, Envelope)>,
     last_written_index: LogIndex,
     pub(crate) applied: AppliedEntries,
-    /// By read context: the number of entries committed anywhere when the read started.
+    /// Maps each read's context to the number of entries that any member had committed when the
+    /// read started. A result below that number is stale.
     pending_reads: BTreeMap<u64, usize>,
     pub(crate) completed_reads: Vec<u64>,
 }
@@ -64,7 +64,7 @@ pub(crate) struct Cluster {
     pub(crate) trace: Vec<String>,
     seed: u64,
     proposal_count: u64,
-    /// A mutant of the driver: messages do not wait for the journal.
+    /// Injects a bug to test the oracle: messages are sent without waiting for the journal.
     pub(crate) sends_before_sync: bool,
 }
 
@@ -156,7 +156,7 @@ impl Cluster {
         self.process_effects(id);
     }
 
-    /// Of the unsynced records, only the first `keep` survive.
+    /// Kills the member's process. Of its unsynced records, only the first `keep` survive.
     pub(crate) fn crash(&mut self, id: MemberId, keep: usize) {
         let node = self.nodes.get_mut(&id).unwrap();
         if node.ledger.take().is_some() {
@@ -231,20 +231,21 @@ impl Cluster {
                         self.in_flight.push(envelope);
                     }
                 }
-                LedgerEffect::Commit { up_to: upto } => {
-                    let ledger = node.ledger.as_ref().unwrap();
+                LedgerEffect::Commit { up_to } => {
+                    let leader_id = node.ledger.as_ref().unwrap();
                     let from = node.applied.last_index().next();
-                    let entries: Vec<Entry> = ledger.entries_between(from, upto).cloned().collect();
-                    assert_eq!(ledger.commit_index().max(upto), ledger.commit_index());
+                    let entries: Vec<Entry> =
+                        leader_id.entries_between(from, up_to).cloned().collect();
+                    assert_eq!(leader_id.commit_index().max(up_to), leader_id.commit_index());
                     for e in &entries {
                         node.applied.apply(e);
                     }
                     assert_eq!(
                         node.applied.last_index(),
-                        upto,
+                        up_to,
                         "{id}: all entries to apply are kept"
                     );
-                    self.trace.push(format!("{id}: commit {upto}"));
+                    self.trace.push(format!("{id}: commit {up_to}"));
                     self.oracle.check_applied(id, &node.applied);
                 }
                 LedgerEffect::InstallSnapshot(s) => {
@@ -260,7 +261,7 @@ impl Cluster {
                 }
                 LedgerEffect::BecameFollower { leader, raft_term } => {
                     let leader_name =
-                        leader.map_or("nobody".to_owned(), |ledger| ledger.to_string());
+                        leader.map_or("nobody".to_owned(), |leader_id| leader_id.to_string());
                     self.trace.push(format!("{id}: follows {leader_name} Raft term {raft_term}"));
                 }
                 LedgerEffect::ReadReady { context, index } => {
@@ -282,8 +283,6 @@ impl Cluster {
         }
         self.oracle.check_invariants(id, log_changed, &self.nodes);
     }
-
-    // ---- journal ----
 
     /// Makes up to `records` records durable, oldest first, and sends the messages that waited for
     /// them.
@@ -319,8 +318,6 @@ impl Cluster {
             node.journal = ledger.durable_state().to_records().iter().map(encode_record).collect();
         }
     }
-
-    // ---- network and time ----
 
     pub(crate) fn member_ids(&self) -> Vec<MemberId> {
         self.nodes.keys().copied().collect()
@@ -387,8 +384,6 @@ impl Cluster {
         self.settle();
     }
 
-    // ---- client requests ----
-
     /// Proposes a unique operation, so that the oracle can tell entries apart.
     pub(crate) fn propose(&mut self, id: MemberId) -> Option<LogIndex> {
         self.proposal_count += 1;
@@ -410,7 +405,8 @@ impl Cluster {
         accepted
     }
 
-    /// Also starts each new member, with an empty store.
+    /// Proposes the edited configuration at member `id`. If that succeeds, starts each new member
+    /// with an empty store.
     pub(crate) fn propose_configuration(
         &mut self,
         id: MemberId,
@@ -435,9 +431,9 @@ impl Cluster {
 
     pub(crate) fn compact(&mut self, id: MemberId) {
         let Some(node) = self.nodes.get(&id) else { return };
-        let (upto, state) =
+        let (up_to, state) =
             (node.applied.last_index(), postcard::to_stdvec(&node.applied).unwrap());
-        self.with_ledger(id, |ledger, _| ledger.compact(upto, state));
+        self.with_ledger(id, |ledger, _| ledger.compact(up_to, state));
     }
 }
 

@@ -9,7 +9,7 @@ use tierce_ticket::ledger::{Ledger, LedgerMessage, LedgerRecord};
 
 use super::{Envelope, Node};
 
-/// The state machine of the rig: all entries applied, each as Raft term and fingerprint.
+/// Stands in for the registry. It stores the Raft term and a hash of each applied entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AppliedEntries(Vec<(u64, u64)>);
 
@@ -66,7 +66,8 @@ impl Oracle {
         }
     }
 
-    /// Election safety and leader completeness.
+    /// Asserts that no other member has led in this Raft term (election safety), and that the
+    /// leader has all committed entries (leader completeness).
     pub(crate) fn check_new_leader(&mut self, id: MemberId, ledger: &Ledger) {
         let first = *self.leaders.entry(ledger.raft_term()).or_insert(id);
         assert_eq!(first, id, "election safety: two leaders in Raft term {}", ledger.raft_term());

@@ -1,4 +1,4 @@
-//! One message of each kind.
+//! Sample messages for the round-trip tests and the fuzz corpus.
 
 use std::time::Duration;
 

@@ -169,7 +169,7 @@ impl SigningClient {
 
 fn load_root_certs(zone: &HostedZone) -> Result<RootCerts, DnsError> {
     let system_bundle = || CA_BUNDLE_PATHS.into_iter().map(Path::new).find(|path| path.exists());
-    let invalid = |what| DnsError::InvalidInput { reason: what };
+    let invalid = |reason| DnsError::InvalidInput { reason };
     let path = zone.ca_file.as_deref().or_else(system_bundle);
     let path = path.ok_or_else(|| invalid("the package ca-certificates is missing".into()))?;
     let text = std::fs::read(path).map_err(|e| invalid(format!("{}: {e}", path.display())))?;

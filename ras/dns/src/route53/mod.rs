@@ -1,4 +1,4 @@
-//! The two steps of a fenced update at Amazon Route 53.
+//! The read and the compare-and-set of a fenced update, for Amazon Route 53.
 //!
 //! Route 53 applies a batch of changes as a whole or not at all. A deletion must name the present
 //! values, and a creation needs an absent set. So "delete what I read, create what I want" is a
@@ -30,8 +30,9 @@ pub(crate) struct Session {
     /// The fence and address sets that the next batch deletes, and thereby requires to be
     /// unchanged.
     last_read_sets: Vec<RecordSet>,
-    /// Route 53 uses one error code for a lost race and for an invalid batch. The rejection counts
-    /// as a race, and is cleared, if the next read returns different sets.
+    /// The last `InvalidChangeBatch` error, which can mean a lost race or an invalid batch. If the
+    /// next read returns different sets, it was a race, and this is cleared. Otherwise the next
+    /// `compare_and_swap` returns the error.
     last_rejection: Option<DnsError>,
 }
 
@@ -45,17 +46,15 @@ impl Session {
         names: &UpdateNames,
         deadline: Instant,
     ) -> Result<ServedRecords, ExchangeError> {
-        // Read the fence record first, so that it also guards the absence of an address set.
+        // Read the fence record before the addresses. If another site adds an address set that this
+        // read misses, it also changes the fence record, which makes our batch fail.
         let fence = self.fetch_record_set(&names.fence.to_ascii(), "TXT", deadline).await?;
         let record =
             fence.as_ref().map(parse_fence_record).transpose().map_err(ExchangeError::Failed)?;
 
         let name = names.name.to_ascii();
-        let foreign_record_error = |what| {
-            ExchangeError::Failed(DnsError::ConflictingRecord {
-                name: name.clone(),
-                description: what,
-            })
+        let foreign_record_error = |description| {
+            ExchangeError::Failed(DnsError::ConflictingRecord { name: name.clone(), description })
         };
         let query = format!("maxitems={MAX_API_RECORD_SETS}&name={name}");
         let (mut sets, next_name) = self.list_record_sets(query, deadline).await?;
@@ -158,8 +157,8 @@ impl Session {
         }
     }
 
-    /// A listing starts at `name`, and returns the following set if the requested one is absent.
-    /// The result must therefore be filtered.
+    /// Route 53 can only list sets from a starting point, and returns the next set if the requested
+    /// one is absent. The result is therefore filtered by name and type.
     async fn fetch_record_set(
         &mut self,
         name: &str,

@@ -59,7 +59,8 @@ pub(super) fn parse_response(status: u16, body: &str) -> Option<ApiResponse> {
     let document = is_within_depth_limit(body).then(|| Document::parse(body))?.ok()?;
     let root = document.root_element();
     let refused = |code: &str| {
-        // Later lines may repeat the request, with its session token.
+        // Keep only the message's first line, because later lines may repeat the request with its
+        // session token.
         let line = descendant_text(root, "Message")
             .and_then(|text| text.lines().next())
             .unwrap_or_default();
@@ -87,8 +88,9 @@ pub(super) fn parse_response(status: u16, body: &str) -> Option<ApiResponse> {
     }
 }
 
-/// The parser recurses, so deep nesting would overflow the stack. Comments and the like could hide
-/// the depth, and Route 53 sends none.
+/// Guards the recursive XML parser against a stack overflow. Also rejects comments, CDATA and
+/// processing instructions inside an element, because fake closing tags in them could hide the true
+/// depth. Route 53 sends none of those.
 fn is_within_depth_limit(body: &str) -> bool {
     let mut depth = 0_usize;
     body.split('<').skip(1).all(|tag| {

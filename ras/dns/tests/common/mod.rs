@@ -95,7 +95,7 @@ pub(crate) async fn race_four_sites(
             Ok(_) => {}
             Err(DnsError::Superseded { term, .. }) => assert!(term.0 > terms[site], "{context}"),
             Err(DnsError::TermConflict { term, .. }) => {
-                assert_eq!(term.0, terms[site], "{context}")
+                assert_eq!(term.0, terms[site], "{context}");
             }
             Err(other) => panic!("unexpected refusal {other}: {context}"),
         }

@@ -31,7 +31,7 @@ async fn spawn_relay(
     tokio::spawn(async move {
         loop {
             let (client, _) = relay.accept().await.unwrap();
-            // The server may be down: the client sees its connection end.
+            // While the server is down, the client's connection is simply closed.
             if let Ok(server) = TcpStream::connect(upstream).await {
                 let _ =
                     forward_until_crash_point(client, server, crash_point, &mut reached_tx).await;
@@ -63,7 +63,8 @@ async fn forward_until_crash_point(
     if let Some(reached_tx) = reached_tx.take() {
         drop(client);
         let _ = reached_tx.send(());
-        // No second attempt may reach the server before it is killed.
+        // Block the relay until the server has been killed, so that no retry reaches it before
+        // then.
         let _ = server.read_u8().await;
     }
     Ok(())

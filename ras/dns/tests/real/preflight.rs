@@ -1,4 +1,4 @@
-//! The preflight on healthy servers. It tries a real update, and changes nothing.
+//! Tests that the preflight passes on healthy servers, and that its trial update changes nothing.
 
 use tierce_dns::{RecordType, Severity, preflight, query};
 

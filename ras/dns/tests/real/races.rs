@@ -21,7 +21,7 @@ async fn run_races(server: SocketAddr, key: &TsigKey, rounds: u64) -> u64 {
         let terms = match round % 3 {
             0 => [base; 4],                            // all sites claim the same term
             1 => [base, base + 1, base + 2, base + 3], // stale sites race the newest
-            _ => [base + 1, base, base + 1, base],     // both at once
+            _ => [base + 1, base, base + 1, base],     // two sites claim each of two terms
         };
         overtaken += u64::from(race_four_sites(server, terms, Some(key)).await.len() > 1);
     }
@@ -60,12 +60,12 @@ async fn soak_races_have_one_winner_per_term_on_all_servers() {
         start_server_and_race(kind, rounds).await;
     }
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    let authority =
+    let name_server =
         EmbeddedNameServer::bind_with_tsig(any, &dns_name("demo.test."), &[], site_key())
             .await
             .unwrap();
-    let server = authority.local_addr();
-    tokio::spawn(authority.serve(std::future::pending()));
+    let server = name_server.local_addr();
+    tokio::spawn(name_server.serve(std::future::pending()));
     let started_at = Instant::now();
     let overtaken = run_races(server, &site_key(), rounds).await;
     let elapsed = started_at.elapsed();

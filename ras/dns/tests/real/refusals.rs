@@ -1,5 +1,5 @@
-//! The three servers use different codes for the same fault. Each fault must still give the same
-//! error, with a next step.
+//! BIND, Knot and PowerDNS use different response codes for the same fault. These tests check that
+//! the client still reports the cause, as far as each server reveals it.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -101,8 +101,8 @@ async fn signed_updates_apply_and_stale_term_is_refused() {
 
 #[tokio::test]
 async fn clock_skew_of_one_hour_is_reported() {
-    let role = ServerOptions { clock_offset_secs: Some(-3_600), ..ServerOptions::default() };
-    let Some(server) = NameServer::start_with(ServerKind::Knot, role).await else { return };
+    let options = ServerOptions { clock_offset_secs: Some(-3_600), ..ServerOptions::default() };
+    let Some(server) = NameServer::start_with(ServerKind::Knot, options).await else { return };
     let error = server.signed_update(0, 1).apply(test_deadline()).await.unwrap_err();
     let fault = TsigFault::ClockSkew;
     assert_eq!(error, DnsError::SignatureRejected { server: server.addr, fault });

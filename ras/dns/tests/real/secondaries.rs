@@ -12,17 +12,17 @@ use crate::common::test_deadline;
 /// Starts two BIND servers. The secondary has a different IP address, as in production.
 async fn start_primary_and_secondary(sends_notify: bool) -> Option<(NameServer, NameServer)> {
     let secondary_addr = free_socket_addr(Ipv6Addr::LOCALHOST);
-    let role = ServerOptions {
+    let options = ServerOptions {
         notify_target: sends_notify.then_some(secondary_addr),
         ..ServerOptions::default()
     };
-    let primary = NameServer::start_with(ServerKind::Bind, role).await?;
-    let role = ServerOptions {
+    let primary = NameServer::start_with(ServerKind::Bind, options).await?;
+    let options = ServerOptions {
         listen_addr: Some(secondary_addr),
         primary: Some(primary.addr),
         ..ServerOptions::default()
     };
-    let secondary = NameServer::start_with(ServerKind::Bind, role).await?;
+    let secondary = NameServer::start_with(ServerKind::Bind, options).await?;
     Some((primary, secondary))
 }
 

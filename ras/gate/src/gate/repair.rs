@@ -4,8 +4,8 @@
 //! repair from undoing a concurrent change:
 //!
 //! - A repair deletes no element. It guards and opens an address in one transaction.
-//! - It reads the ruleset's generation before the intents. The kernel refuses its transaction if
-//!   the generation has changed since.
+//! - A repair reads the ruleset's generation (the kernel's transaction counter) before it reads the
+//!   intents. The kernel refuses the repair's transaction if the generation has changed since.
 //! - A process that shuts an address writes the intent first, and then changes the generation.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::clock::Deadline;
 use crate::intent::{Intent, IntentStore};
-use crate::limits::{MAX_ELEMENTS, MAX_REPAIR_ATTEMPTS, MIN_LEASE};
+use crate::limits::{MAX_ELEMENTS_PER_MESSAGE, MAX_REPAIR_ATTEMPTS, MIN_LEASE};
 use crate::ruleset::{
     TableFamily, build_generation_request, guarded_set_name, open_set_name, parse_generation,
     refused_set_name,
@@ -29,11 +29,12 @@ use crate::ruleset::{
 pub struct Repairer {
     intents: IntentStore,
     gate: Option<Gate>,
-    /// Taken before the last successful repair.
+    /// The state just before the last successful repair. While the state equals it, `repair` skips
+    /// the inspection of the tables.
     last_verified: Option<RepairSnapshot>,
 }
 
-/// A repair is needed only if one of these values has changed.
+/// The inputs of a repair. Another repair is needed only after one of them has changed.
 #[derive(Debug, PartialEq, Eq)]
 struct RepairSnapshot {
     ruleset_generation: u32,
@@ -63,7 +64,8 @@ impl Repairer {
                 none.insert(Gate::connect(TrafficScope::default(), Some(self.intents.clone()))?)
             }
         };
-        let current = Some(RepairSnapshot { ruleset_generation: gate.read_generation()?, intents });
+        let current =
+            Some(RepairSnapshot { ruleset_generation: gate.read_ruleset_generation()?, intents });
         if current != self.last_verified {
             gate.repair()?;
             self.last_verified = current;
@@ -102,9 +104,9 @@ impl Gate {
         intents: &IntentStore,
     ) -> Result<BTreeSet<IpAddr>, GateError> {
         for _ in 0..MAX_REPAIR_ATTEMPTS {
-            let generation = self.read_generation()?;
+            let generation = self.read_ruleset_generation()?;
             let damage = self.find_damage(table, intents)?;
-            match self.restore(table, &damage, generation) {
+            match self.restore_table(table, &damage, generation) {
                 Ok(()) => return Ok(damage.affected_addresses),
                 Err(Errno::ERESTART) => {}
                 Err(errno) => return Err(table_error_from_errno("repair", errno)),
@@ -151,7 +153,7 @@ impl Gate {
         Ok(damage)
     }
 
-    fn restore(
+    fn restore_table(
         &mut self,
         table: TableFamily,
         damage: &TableDamage,
@@ -166,7 +168,7 @@ impl Gate {
             for ((set, expiry), addresses) in &damage.missing_elements {
                 let timeout = expiry.map(Deadline::remaining);
                 if timeout.is_none_or(|timeout| timeout >= MIN_LEASE) {
-                    for chunk in addresses.chunks(MAX_ELEMENTS) {
+                    for chunk in addresses.chunks(MAX_ELEMENTS_PER_MESSAGE) {
                         batch.add_elements(table, set, chunk, timeout);
                     }
                 }
@@ -195,12 +197,13 @@ impl Gate {
         }
     }
 
-    /// Aborts all repairs in progress, so that they read the intents again.
-    pub(super) fn advance_generation(&mut self) -> Result<(), GateError> {
+    /// Increments the kernel's transaction counter for the ruleset. This aborts all repairs in
+    /// progress, so that they read the intents again.
+    pub(super) fn advance_ruleset_generation(&mut self) -> Result<(), GateError> {
         self.commit_batch("shut", crate::ruleset::bump_generation)
     }
 
-    fn read_generation(&mut self) -> Result<u32, GateError> {
+    fn read_ruleset_generation(&mut self) -> Result<u32, GateError> {
         let (seq, mut generation) = (self.socket.next_seq(), None);
         build_generation_request(&mut self.socket.requests, seq);
         let result = self.socket.dump(seq, |message| generation = parse_generation(message.body));
@@ -284,11 +287,11 @@ mod tests {
                     return;
                 };
                 run_nft(damage);
-                let generation = gate.read_generation().unwrap();
+                let generation = gate.read_ruleset_generation().unwrap();
                 let stale = gate.find_damage(TableFamily::Inet, &intents).unwrap();
                 change(&mut gate).unwrap();
                 assert_eq!(
-                    gate.restore(TableFamily::Inet, &stale, generation),
+                    gate.restore_table(TableFamily::Inet, &stale, generation),
                     Err(Errno::ERESTART)
                 );
                 gate.repair().unwrap();

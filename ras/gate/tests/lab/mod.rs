@@ -1,6 +1,6 @@
 //! Two network namespaces per test, joined by a veth pair: a holder with the service addresses, and
 //! a client. Both are removed even if the test fails.
-#![allow(clippy::unwrap_used, unreachable_pub)] // all of it is test code
+#![allow(clippy::unwrap_used, unreachable_pub)] // Test helpers may panic and export nothing.
 
 use nix::sched::{CloneFlags, setns};
 use std::fs::File;

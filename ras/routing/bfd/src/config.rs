@@ -8,12 +8,13 @@ use crate::limits::{MAX_INTERVAL, MIN_INTERVAL};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HopMode {
-    /// On the same link (RFC 5881): UDP 3784, and only packets that no router has forwarded.
+    /// The peer is on the same link (RFC 5881, UDP port 3784). Packets that a router has forwarded
+    /// are dropped.
     SingleHop,
-    /// Up to this many routers away (RFC 5883): UDP 4784. FRR treats a BGP neighbour with TTL
-    /// security as multi-hop, even on the same link.
+    /// The peer may be behind routers (RFC 5883, UDP port 4784). FRR treats a BGP neighbour with
+    /// TTL security as multi-hop, even on the same link.
     MultiHop {
-        /// Counts the routers between the peers, 1 to 254.
+        /// The largest number of routers allowed between the peers, 1 to 254.
         max_routers: u8,
     },
 }
@@ -49,7 +50,8 @@ pub struct BfdConfig {
 }
 
 impl BfdConfig {
-    /// One hop, 300 ms × 3. That works on virtual machines, where 50 ms × 3 flaps under load.
+    /// Returns single-hop settings with an interval of 300 ms and a multiplier of 3. An interval of
+    /// 50 ms would make the session flap on a loaded virtual machine.
     pub fn new(peer: IpAddr) -> Self {
         let interval = Duration::from_millis(300);
         Self {

@@ -36,7 +36,8 @@ use crate::session::{Input, Session, Status};
 /// "Internetwork control" (CS6). Routers expect this class, and put it ahead of user traffic.
 const TRAFFIC_CLASS: u32 = 0xc0;
 
-/// Sent over a watch channel: the newest value replaces the previous one, so sending never fails.
+/// The handle's request to the session's task. It is sent over a watch channel, where the newest
+/// value replaces the previous one, so there is no queue that could be full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DesiredState {
     Up,
@@ -88,7 +89,8 @@ impl SessionHandle {
         self.request_state(DesiredState::Up);
     }
 
-    /// Keeps a pending termination, because `shutdown` would otherwise wait forever.
+    /// Ignores `state` once termination has been requested. Overwriting that request would make
+    /// `shutdown` wait forever.
     fn request_state(&self, state: DesiredState) {
         self.desired_state.send_if_modified(|desired| {
             if *desired == DesiredState::Terminated {
@@ -140,8 +142,11 @@ impl Driver {
             tokio::select! {
                 biased;
                 desired = self.desired_state.changed() => {
-                    let desired = desired.map_or(DesiredState::Terminated, |()| *self.desired_state.borrow_and_update());
-                    let input = if desired == DesiredState::Up { Input::PathUp } else { Input::PathDown };
+                    let desired = desired.map_or(DesiredState::Terminated, |()| {
+                        *self.desired_state.borrow_and_update()
+                    });
+                    let input =
+                        if desired == DesiredState::Up { Input::PathUp } else { Input::PathDown };
                     self.session.handle_input(Instant::now(), input);
                     if desired == DesiredState::Terminated {
                         return self.transmit_and_publish_status();
@@ -152,7 +157,8 @@ impl Driver {
                         let input = Input::Received { octets: &buffer[..length], ttl };
                         self.session.handle_input(Instant::now(), input);
                     }
-                    // A socket error is reported only once, so the next call waits again.
+                    // Continuing cannot cause a busy loop, because the kernel reports each socket
+                    // error only once.
                     Err(error) => tracing::debug!(peer = %self.peer, %error, "bfd receive"),
                 },
                 () = timer => self.session.handle_input(Instant::now(), Input::Tick),
@@ -162,8 +168,8 @@ impl Driver {
 
     fn transmit_and_publish_status(&mut self) {
         while let Some(packet) = self.session.poll_transmit() {
-            if let Some(finding) = self.sockets.send(&packet) {
-                self.session.handle_input(Instant::now(), Input::SendFailed(finding));
+            if let Some(anomaly) = self.sockets.send(&packet) {
+                self.session.handle_input(Instant::now(), Input::SendFailed(anomaly));
             }
         }
         let current = self.session.status();
@@ -178,10 +184,10 @@ impl Driver {
                     "bfd"
                 );
             }
-            for finding in
-                current.anomalies.iter().filter(|finding| !previous.anomalies.contains(finding))
+            for anomaly in
+                current.anomalies.iter().filter(|anomaly| !previous.anomalies.contains(anomaly))
             {
-                tracing::warn!(peer = %self.peer, %finding, "bfd finding");
+                tracing::warn!(peer = %self.peer, finding = %anomaly, "bfd finding");
             }
             let has_changed = *previous != current;
             *previous = current;
@@ -215,7 +221,8 @@ impl Sockets {
             }
             other => other.map_err(socket_error)?,
         };
-        // Without a configured address this is the one that the system has chosen for the peer.
+        // If no local address is configured, the kernel chose one when the receiver was connected.
+        // The sender must use the same address.
         let source = receiver.local_addr().map_err(socket_error)?.ip();
         let peer_lock = match lock_peer(source, peer) {
             Err(error) if error.kind() == ErrorKind::AddrInUse => {
@@ -248,14 +255,16 @@ impl Sockets {
 
     fn send(&self, packet: &Packet) -> Option<Anomaly> {
         if packet.state != State::Up {
-            // A connected socket caches its route. If the address was new at that time, the route
-            // can be wrong and packets vanish. Connecting again repeats the lookup.
+            // Connect again to repeat the route lookup. A connected socket caches its route, and a
+            // route that was cached just after an address was added can be wrong, so that packets
+            // vanish.
             if let Err(error) = self.sender.connect(&self.peer.into()) {
                 return Some(Anomaly::SendFailed { reason: error.to_string() });
             }
         }
         let octets = packet.encode();
-        // An error caused by an earlier packet is reported for this one, which is then not sent.
+        // If an earlier packet caused an ICMP "port unreachable", this call fails with
+        // `ConnectionRefused` and sends nothing. In that case, send the packet again.
         let refused = match self.sender.send(&octets) {
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => true,
             other => return anomaly_from_send_result(other),
@@ -265,7 +274,8 @@ impl Sockets {
     }
 }
 
-/// An abstract socket name is local to the network namespace, like the addresses. It is released
+/// Binds an abstract Unix socket name as a lock, and fails with `AddrInUse` if another session
+/// holds it. Like an IP address, the name is local to the network namespace. The kernel releases it
 /// when the process dies.
 fn lock_peer(source: IpAddr, peer: SocketAddr) -> io::Result<UnixDatagram> {
     let name = format!("tierce-bfd/{source}/{peer}");
@@ -274,8 +284,9 @@ fn lock_peer(source: IpAddr, peer: SocketAddr) -> io::Result<UnixDatagram> {
 
 fn anomaly_from_send_result(result: io::Result<usize>) -> Option<Anomaly> {
     match result {
-        // A full queue is temporary, and the next packet replaces this one.
         Ok(_) => None,
+        // A full send queue is not reported: it is temporary, and the next packet carries the
+        // current state anyway.
         Err(error) if error.kind() == ErrorKind::WouldBlock => None,
         Err(error) => Some(Anomaly::SendFailed { reason: error.to_string() }),
     }

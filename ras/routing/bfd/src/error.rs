@@ -1,11 +1,12 @@
-//! Errors, and findings about the peer that an operator should see.
+//! Errors that prevent a session from starting, and anomalies that a running session reports to the
+//! operator.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use crate::packet::DecodeError;
 
-/// Errors of this crate. Each says what happened, its effect, and the next step.
+/// A reason why a session cannot start. Each message gives the problem, its effect and a remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BfdError {
     #[error("{reason}; BFD was not started; correct the configuration")]
@@ -25,7 +26,7 @@ pub enum BfdError {
          check that the source address belongs to this host and that a route to the peer exists"
     )]
     Socket {
-        /// Has the unspecified address if no local address is configured.
+        /// The IP address is `0.0.0.0` or `::` if no local address is configured.
         local: SocketAddr,
         peer: SocketAddr,
         reason: String,

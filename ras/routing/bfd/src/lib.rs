@@ -5,14 +5,14 @@
 //! ticket's lease, on purpose. If that process dies or hangs, the packets stop. The router then
 //! drops the routes, even though the host and the link still work.
 //!
-//! - [`packet`] (core): the 24 octets of a control packet.
-//! - [`session`] (core): states, timers, Poll and Final. No I/O, no clock.
+//! - [`packet`]: encodes and decodes control packets.
+//! - [`session`]: the state machine and its timers, without I/O or a clock.
 //! - [`config`]: settings, and the detection time that they give ([`BfdConfig::detection_time`]).
 //! - [`driver`]: a session's sockets and its task.
 //!
-//! It supports single-hop (RFC 5881, port 3784) and multi-hop (RFC 5883, port 4784). It does not
-//! use echo mode, demand mode or authentication. If a peer asks for one of them, the session either
-//! behaves as the RFC says or reports a finding.
+//! This crate supports single-hop (RFC 5881, port 3784) and multi-hop (RFC 5883, port 4784)
+//! sessions. It does not use echo mode, demand mode or authentication. If a peer asks for one of
+//! them, the session either behaves as the RFC says or reports an [`Anomaly`].
 //!
 //! Invariants:
 //! - `never-admin-down`: a session always ends with Down, diagnostic "path down". AdminDown would
@@ -20,7 +20,7 @@
 //!   ticket wants the opposite.
 //! - `slow-until-up`: at most about one packet a second until the peer has agreed (RFC 5880 6.8.3).
 //! - `read-before-judged`: the socket is drained before a timer may declare the peer dead.
-//! - No packet from a peer makes this crate panic, or keep more than a few findings.
+//! - No packet from a peer makes this crate panic, or keep more than a few anomalies.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 #![forbid(unsafe_code)]

@@ -6,17 +6,18 @@ use std::time::Duration;
 /// The shortest allowed interval. With a shorter one, a busy host sends its packets too late.
 pub const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
-/// With a longer interval, the BGP hold timer would detect a failure first.
+/// The longest allowed interval. A longer one is of no use, because the BGP hold timer would
+/// normally detect a failure first.
 pub const MAX_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval until the session is up (RFC 5880 section 6.8.3 asks for at least this).
 pub const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After our restart, packets with an old discriminator are normal until the peer notices. If they
-/// still come this long after the first, we report a finding.
+/// How long the peer may keep sending an unknown discriminator before that is reported as an
+/// anomaly. After a restart, such packets are normal until the peer's old session times out.
 pub const UNKNOWN_DISCRIMINATOR_GRACE: Duration = Duration::from_secs(10);
 
-/// The Length field of RFC 5880 is one octet.
+/// No packet can be longer, because its Length field has one octet (RFC 5880 section 4.1).
 pub const MAX_PACKET_BYTES: usize = 255;
 
 /// Required by RFC 5881 section 4.

@@ -1,5 +1,5 @@
-//! The control packet of RFC 5880 section 4.1: 24 octets, and the checks of section 6.8.6 that
-//! need nothing but the packet.
+//! Encodes and decodes the control packet of RFC 5880 section 4.1. Decoding applies those checks of
+//! section 6.8.6 that need no session state.
 
 use std::fmt;
 use std::time::Duration;
@@ -70,7 +70,7 @@ impl fmt::Display for Diagnostic {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DecodeError {
-    /// Shorter than its length field says, or than the shortest valid packet.
+    /// The datagram is shorter than its Length field says, or either length is below `PACKET_LEN`.
     Truncated,
     UnsupportedVersion(u8),
     ZeroMultiplier,
@@ -98,7 +98,7 @@ impl fmt::Display for DecodeError {
     }
 }
 
-/// A control packet. Durations have microseconds on the wire, in 32 bits.
+/// A BFD control packet. On the wire, each duration is a 32-bit number of microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Packet {
     pub diagnostic: Diagnostic,

@@ -6,9 +6,9 @@
 //!    ▲ └──────────── recv Init  ────────────────────▲│
 //!    └──── timeout, recv Down, `PathDown` ───────────┘
 //! ```
-//! Until both sides are up, they send about once a second. Then the first Poll carries the
-//! configured interval, and its answer confirms it. A change of state is sent at once, without
-//! waiting for the next periodic packet.
+//! Until both sides are up, they send about once a second. Each side then announces its configured
+//! interval in a packet with the Poll bit, and the other confirms with the Final bit. A change of
+//! state is sent at once, without waiting for the next periodic packet.
 //!
 //! The owner can hold the session down ([`Input::PathDown`]). The session then keeps telling the
 //! peer not to use the path, until [`Input::PathUp`]. Even if all these packets are lost, the peer
@@ -32,7 +32,7 @@ pub enum Input<'a> {
     /// Undoes `PathDown`.
     PathUp,
     SendFailed(Anomaly),
-    /// A deadline may have passed.
+    /// Makes the session check its timers. Send this at the time that `poll_deadline` returns.
     Tick,
 }
 
@@ -55,8 +55,9 @@ pub struct Status {
     pub detection_time: Option<Duration>,
     /// How long we may be silent before the peer drops our routes. Set while the session is up.
     pub peer_detection_time: Option<Duration>,
-    /// Excludes sessions that we ended, and those that the peer's operator disabled: AdminDown
-    /// keeps the routes (RFC 5882 section 3.2).
+    /// How often the session went from Up to Down because the peer fell silent or signalled Down. A
+    /// local `Input::PathDown` is not counted. Neither is the peer's AdminDown, which means that
+    /// the routes must stay (RFC 5882 section 3.2).
     pub loss_count: u64,
     pub last_loss: Option<PathLoss>,
     /// Cleared when the session comes up.
@@ -119,7 +120,7 @@ impl Session {
         config.validate()?;
         Ok(Self {
             config,
-            // Any number but 0 (RFC 5880 section 6.8.1).
+            // Set the lowest bit, because a discriminator must not be 0 (RFC 5880 section 6.8.1).
             discriminator: (seed >> 32) as u32 | 1,
             rng_state: seed | 1,
             state: State::Down,
@@ -152,7 +153,8 @@ impl Session {
             Input::SendFailed(anomaly) => self.record_anomaly(anomaly),
             Input::Tick => self.check_detection_timeout(now),
         }
-        // Check this on every input, so that a flood of packets cannot delay ours.
+        // Check the send timer on every input, not only on `Tick`, so that a flood of incoming
+        // packets cannot delay our periodic packet.
         if self.next_send_at.is_some_and(|at| now >= at) {
             self.queue_packet(now, false);
         }
@@ -251,13 +253,14 @@ impl Session {
                 State::Init => {
                     self.enter_state(now, State::Down, Diagnostic::DETECTION_TIME_EXPIRED);
                 }
-                // A peer that wanted no packets may have been replaced by one that does.
+                // Resume sending if the silent peer had asked for no periodic packets. It may
+                // restart with other settings and then wait for our packets.
                 State::Down | State::AdminDown => self.schedule_next_send(),
             }
         }
     }
 
-    /// RFC 5880 section 6.8.4.
+    /// Returns how long the peer may be silent before it counts as down (RFC 5880 section 6.8.4).
     fn detection_time(&self) -> Duration {
         self.config.interval.max(self.remote.desired_min_tx) * self.remote.detect_multiplier.into()
     }
@@ -274,9 +277,10 @@ impl Session {
         self.desired_min_tx().max(self.remote.required_min_rx)
     }
 
-    /// Section 6.8.7: send nothing to a peer that wants no packets. Otherwise send up to a quarter
-    /// early, so that sessions do not synchronize. With a multiplier of 1, send at least a tenth
-    /// early.
+    /// Schedules the next periodic packet, unless the peer wants none (RFC 5880 section 6.8.7). The
+    /// interval is shortened at random by up to 25 %, so that sessions do not synchronize. With a
+    /// detect multiplier of 1, it is shortened by at least 10 %, because one late packet would take
+    /// the session down.
     fn schedule_next_send(&mut self) {
         let both_up = self.state == State::Up && self.remote.state == State::Up;
         let is_demand_active = self.remote.demand_mode && both_up && !self.is_polling;
@@ -303,7 +307,8 @@ impl Session {
         if self.state != state {
             self.state = state;
             self.state_since = now;
-            // Coming up changes our interval, which a Poll has to announce (section 6.8.3).
+            // In the Up state we switch to the fast interval. RFC 5880 section 6.8.3 requires a
+            // Poll Sequence for such a change.
             self.is_polling = state == State::Up;
         }
         self.diagnostic = diagnostic;

@@ -12,8 +12,8 @@ use tierce_tests::fuzz;
 fn apply_fuzz_step(session: &mut Session, now: Instant, step: &[u8]) {
     let [opcode, data @ ..] = step else { return };
     let before = session.status();
-    // Half of the packets are well-formed and drive the state machine. The others are raw fuzz
-    // data.
+    // Build a packet with a valid layout, so that the state machine is exercised. For half of the
+    // opcodes, it is replaced below with raw fuzz data.
     let byte_at = |index: usize| data.get(index).copied().unwrap_or(0);
     let micros = |index: usize| {
         Duration::from_micros(u64::from(byte_at(index)) << (byte_at(index + 1) % 25))
@@ -25,7 +25,8 @@ fn apply_fuzz_step(session: &mut Session, now: Instant, step: &[u8]) {
         demand_mode: byte_at(1) & 4 != 0,
         detect_multiplier: byte_at(2),
         my_discriminator: 7,
-        // The discriminator as a peer would have learnt it.
+        // Use the session's real discriminator half of the time, because the session drops packets
+        // with an unknown one.
         your_discriminator: if byte_at(1) & 8 == 0 {
             LOCAL_DISCRIMINATOR
         } else {

@@ -81,7 +81,7 @@ fn bird_detects_path_down_and_dead_site() {
     }
     let router = start_bird_peer(100);
     run_in_namespace(&router.0.site_ns, async || {
-        assert_session_lifecycle(&router, |output| !output.contains("Up")).await
+        assert_session_lifecycle(&router, |output| !output.contains("Up")).await;
     });
 }
 
@@ -92,11 +92,11 @@ fn frr_detects_path_down_and_dead_site() {
     }
     let router = start_frr_peer(100);
     run_in_namespace(&router.0.site_ns, async || {
-        assert_session_lifecycle(&router, |output| output.contains("path down")).await
+        assert_session_lifecycle(&router, |output| output.contains("path down")).await;
     });
 }
 
-/// Figures for docs/evidence/bfd.md.
+/// Produces the detection times that docs/evidence/bfd.md reports.
 #[test]
 #[ignore = "a measurement that takes minutes; run manually"]
 fn measure_detection_times() {

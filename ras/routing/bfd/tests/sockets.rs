@@ -41,7 +41,8 @@ fn sessions_share_port_and_receive_only_from_their_peer() {
         for session in &sessions {
             wait_until_up(session).await;
         }
-        // A second session with the same peer would take the first one's packets.
+        // A second session with the same peer must be refused, because it would take the first
+        // one's packets.
         let duplicate = BfdConfig::new("127.0.0.2".parse().unwrap());
         let error = Session::spawn(duplicate).unwrap_err();
         assert!(matches!(error, BfdError::DuplicateSession { .. }), "{error}");

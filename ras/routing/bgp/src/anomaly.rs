@@ -1,7 +1,8 @@
-//! Findings about a peer or a request. Each message gives the problem, its effect and a remedy.
+//! Anomalies: what an operator should know about a peer or a request. Each message gives the
+//! condition, its effect and a remedy.
 //!
-//! A running speaker lists its findings in its status. [`crate::preflight()`] collects them for a
-//! prefix before a ticket depends on it.
+//! A running speaker lists its anomalies in its status. [`crate::preflight()`] collects them for a
+//! prefix before a ticket depends on that prefix.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -43,7 +44,8 @@ pub enum Anomaly {
         requested: BgpTerm,
         newest: BgpTerm,
     },
-    /// More prefixes than [`crate::limits::MAX_PREFIXES`]; the last was not announced.
+    /// A new prefix was not announced, because the speaker already tracks
+    /// [`crate::limits::MAX_PREFIXES`] prefixes.
     TooManyPrefixes,
     /// A drain was requested for a prefix that this site does not announce as the holder.
     NothingToDrain {
@@ -51,13 +53,14 @@ pub enum Anomaly {
     },
     BfdStartFailed(BfdError),
     InvalidSettings(BgpError),
-    /// Carries the reason for the last failed attempt, if an attempt has ended.
+    /// The preflight found no established session. Carries the reason for the last failure, or
+    /// `None` if the first connection attempt is still under way.
     NoSession(Option<DownReason>),
     /// BGP is up and BFD is not.
     BfdDown {
         anomalies: Vec<tierce_bfd::Anomaly>,
     },
-    /// The peer agreed to slower BFD than is configured.
+    /// The peer requires a longer BFD interval than the configured one.
     BfdSlow {
         /// The detection time after which the peer drops a silent site's routes.
         negotiated: Duration,
@@ -68,7 +71,7 @@ pub enum Anomaly {
         next_hop: IpAddr,
     },
     /// Not a fault: the preflight ends with this entry if the session is established.
-    Ready {
+    SessionReady {
         peer: NegotiatedParams,
         /// `None` unless BFD is up.
         bfd_detection_time: Option<Duration>,
@@ -76,11 +79,12 @@ pub enum Anomaly {
 }
 
 impl Anomaly {
-    /// False if the finding is normal or harmless.
+    /// Returns false for the informational entries: a working session, and a graceful restart offer
+    /// that cannot affect our routes.
     pub fn is_problem(&self) -> bool {
         !matches!(
             self,
-            Self::Ready { .. }
+            Self::SessionReady { .. }
                 | Self::GracefulRestart { affects_our_families: false, .. }
                 | Self::LongLivedGracefulRestart { affects_our_families: false }
         )
@@ -108,7 +112,8 @@ impl Anomaly {
                     .any(|f| is_our_family(f.address_type())),
                 restart_time: Duration::from_secs(offer.time().into()),
             }),
-            // FRR lists every family here with a stale time of zero, which keeps nothing.
+            // Ignore families with a stale time of zero, for which the peer keeps no routes. FRR
+            // lists every family that way.
             BgpCapability::LongLivedGracefulRestart(offer) => {
                 Some(Self::LongLivedGracefulRestart {
                     affects_our_families: offer
@@ -197,7 +202,7 @@ impl fmt::Display for Anomaly {
                  service's traffic elsewhere; set an address of this host that the router reaches \
                  directly"
             ),
-            Self::Ready { peer, bfd_detection_time: bfd } => {
+            Self::SessionReady { peer, bfd_detection_time: bfd } => {
                 write!(f, "the session with {} ({}) works; ", peer.asn, peer.router_id)?;
                 let detection_time = bfd.unwrap_or(peer.hold_time).min(peer.hold_time);
                 write!(f, "a silent site loses its routes after {detection_time:?}; nothing to do")

@@ -29,11 +29,13 @@ pub struct SpeakerConfig {
     pub next_hop_v4: Option<Ipv4Addr>,
     /// Required to announce IPv6 prefixes.
     pub next_hop_v6: Option<Ipv6Addr>,
-    /// The term that maps to the worst MED; the same at all sites.
+    /// The ticket term that maps to the worst MED. It must be the same at all sites, so that their
+    /// MEDs are comparable.
     pub med_base: MedBase,
-    /// Communities, as 32-bit values (GRACEFUL_SHUTDOWN is 0xFFFF0000).
+    /// The communities attached to every route, as 32-bit values (65001:7 is `65001 << 16 | 7`).
     pub communities: Vec<u32>,
-    /// RFC 8092: global administrator, local data 1, local data 2.
+    /// The large communities attached to every route (RFC 8092), each as (global administrator,
+    /// local data 1, local data 2).
     pub large_communities: Vec<(u32, u32, u32)>,
     pub as_prepend_count: u8,
     pub graceful_restart: GracefulRestartPolicy,

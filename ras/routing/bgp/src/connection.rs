@@ -1,5 +1,5 @@
-//! The TCP connection of a session, with bounded buffers and a limit on how long a peer may refuse
-//! data. If a peer reads nothing, its keepalives must not keep the session alive (RFC 9687).
+//! The TCP connection of a session, with bounded buffers and a send hold timer (RFC 9687). That
+//! timer detects a peer that has stopped reading, even if the peer still sends keepalives.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ impl BgpConnection {
     pub(crate) async fn connect(config: SpeakerConfig) -> std::io::Result<Self> {
         let peer = config.peer;
         let socket = if peer.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        tcp_security::configure_socket(
+        tcp_security::apply_security_options(
             &socket,
             peer.ip(),
             config.tcp_auth.as_ref(),
@@ -86,10 +86,13 @@ impl BgpConnection {
             };
             tokio::select! {
                 biased;
-                sent = write.write_buf(&mut self.send_buffer), if !self.send_buffer.is_empty() => match sent {
+                sent = write.write_buf(&mut self.send_buffer),
+                    if !self.send_buffer.is_empty() => match sent
+                {
                     Ok(1..) => {
                         let has_backlog = !self.send_buffer.is_empty();
-                        self.stall_deadline = has_backlog.then(|| Instant::now() + self.send_hold_time);
+                        self.stall_deadline =
+                            has_backlog.then(|| Instant::now() + self.send_hold_time);
                     }
                     Ok(0) | Err(_) => return ConnectionEvent::Closed,
                 },
@@ -102,7 +105,8 @@ impl BgpConnection {
         }
     }
 
-    /// Briefly tries to flush the queue first, which usually holds a NOTIFICATION.
+    /// Waits up to `CLOSE_FLUSH_TIMEOUT` to send the queued octets, which usually end with a
+    /// NOTIFICATION.
     pub async fn close(mut self) {
         let flush = async {
             self.stream.write_all(&self.send_buffer).await?;

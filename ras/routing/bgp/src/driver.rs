@@ -1,8 +1,8 @@
 //! The task that performs a speaker's I/O and runs its timers. All decisions are made by `Speaker`.
 //!
-//! The connection belongs to the process. If the process dies for any reason, the kernel closes the
-//! connection and the router drops the route at once. BFD, if configured, runs in the same process
-//! and ends with it. It covers the failures in which the kernel cannot close the connection.
+//! If this process dies for any reason, the kernel closes the connection and the router drops the
+//! route at once. BFD, if configured, runs in the same process. It lets the router detect the
+//! failures that leave the connection open, such as a frozen process or a dead host.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -33,7 +33,8 @@ pub struct SpeakerStatus {
     pub negotiated: Option<NegotiatedParams>,
     /// The routes sent to the peer in the current session.
     pub advertised: BTreeMap<IpNet, RouteOffer>,
-    /// Also covers failed connection attempts, and is kept after the next session comes up.
+    /// Why the last session or connection attempt ended. The value is kept after the next session
+    /// comes up.
     pub last_down_reason: Option<DownReason>,
     /// Deduplicated, and kept across reconnections.
     pub anomalies: Vec<Anomaly>,
@@ -129,9 +130,10 @@ impl SpeakerHandle {
         self.send_command(Command::Drain { prefix })
     }
 
-    /// Announces a prefix that is not served here yet, so that it loses against every other
-    /// announcement ([`crate::offer`]). Routers then know the route in advance, and a takeover
-    /// needs only a better metric and an open gate. The gate must be shut.
+    /// Announces a prefix that this site does not serve yet, with attributes that rank below any
+    /// holder's route ([`crate::offer`]). Routers then know the route in advance, and a takeover
+    /// needs only a better metric and an open gate. The caller must keep the gate shut, because
+    /// routers use this route if there is no other.
     ///
     /// # Errors
     ///
@@ -262,7 +264,8 @@ impl Driver {
                 DriverEvent::BfdChanged { is_path_lost: true } => {
                     self.speaker.handle_input(now, Input::BfdDown);
                 }
-                DriverEvent::BfdChanged { is_path_lost: false } => {} // Only the published status changes.
+                // Only the status has changed, and the next iteration publishes it.
+                DriverEvent::BfdChanged { is_path_lost: false } => {}
                 DriverEvent::Timeout => self.speaker.handle_input(now, Input::Tick),
             }
         }
@@ -287,7 +290,7 @@ impl Driver {
         self.speaker.handle_input(now, input);
     }
 
-    /// End the BGP session first. If BFD ended first, the router would log a failure.
+    /// Ends the BGP session before BFD. In the other order, the router would log a path failure.
     async fn shutdown(&mut self, text: &str) {
         self.speaker.handle_input(Instant::now(), Input::Shutdown { text });
         self.apply_effects().await;
@@ -333,7 +336,8 @@ impl Driver {
         }
     }
 
-    /// Retried with every connection, because at boot the address may appear after we start.
+    /// Starts BFD if it is configured and not running yet. This is called on every connection
+    /// attempt, because at boot the local address may not exist at first.
     fn ensure_bfd_started(&mut self) -> Option<Anomaly> {
         let config = self.config.bfd.as_ref().filter(|_| self.bfd.is_none())?;
         let local_addr = config.local_addr.or(self.config.local_addr);
@@ -375,7 +379,7 @@ impl Driver {
                 }
                 Effect::Up(peer) => established = Some(peer),
                 Effect::Down(reason) => down_reason = Some(reason),
-                Effect::Anomaly(finding) => anomalies.push(finding),
+                Effect::Anomaly(anomaly) => anomalies.push(anomaly),
             }
         }
         self.publish_status(established, down_reason, anomalies);
@@ -401,8 +405,8 @@ impl Driver {
         if let Some(reason) = &down_reason {
             tracing::info!(%peer, %reason, "bgp session down");
         }
-        for finding in &anomalies {
-            tracing::warn!(%peer, %finding, "bgp finding");
+        for anomaly in &anomalies {
+            tracing::warn!(%peer, finding = %anomaly, "bgp finding");
         }
         self.status_tx.send_if_modified(|status| {
             let state_changed = status.state != state;
@@ -425,12 +429,12 @@ impl Driver {
                 status.negotiated = established;
             }
             if status.bfd.is_some() {
-                status.anomalies.retain(|finding| !matches!(finding, Anomaly::BfdStartFailed(_)));
+                status.anomalies.retain(|anomaly| !matches!(anomaly, Anomaly::BfdStartFailed(_)));
             }
             let previous_len = status.anomalies.len();
-            for finding in anomalies {
-                if status.anomalies.len() < MAX_ANOMALIES && !status.anomalies.contains(&finding) {
-                    status.anomalies.push(finding);
+            for anomaly in anomalies {
+                if status.anomalies.len() < MAX_ANOMALIES && !status.anomalies.contains(&anomaly) {
+                    status.anomalies.push(anomaly);
                 }
             }
             has_changed || status.anomalies.len() != previous_len

@@ -1,10 +1,10 @@
-//! The errors of this crate.
+//! Errors that prevent a speaker from starting or from accepting a command.
 
 use ipnet::IpNet;
 
 use crate::med::BgpTerm;
 
-/// Errors of this crate. Each says what happened, its effect, and the next step.
+/// Each message gives the problem, its effect and a remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BgpError {
     #[error(

@@ -6,12 +6,12 @@
 //! themselves overrule a stale route within milliseconds. Sessions never use graceful restart,
 //! because it makes a router keep a dead site's route for seconds.
 //!
-//! - [`med`] (core): maps terms to MEDs, and refuses to wrap around.
-//! - [`wire`] (core): framing, OPEN, UPDATE and NOTIFICATION, on top of the netgauze codec.
-//! - [`session`] (core): one TCP connection from OPEN to its end, for either side.
-//! - [`offer`] (core): the roles holder, draining and standby, and their route attributes.
-//! - [`config`], [`speaker`] (core): the announce-only speaker. [`driver`] gives it a socket, a
-//!   clock and, if configured, BFD.
+//! - [`med`]: maps terms to MEDs, and refuses to wrap around.
+//! - [`wire`]: framing, OPEN, UPDATE and NOTIFICATION, on top of the netgauze codec.
+//! - [`session`]: the state machine of one connection, for either side, without I/O.
+//! - [`offer`]: the roles holder, draining and standby, and their route attributes.
+//! - [`config`], [`speaker`]: the announce-only speaker, without I/O. [`driver`] gives it a socket,
+//!   a clock and, if configured, BFD.
 //! - [`speaker_group`]: one to eight peers behind one handle.
 //! - [`tcp_security`]: signed segments and TTL security.
 //! - [`anomaly`], [`preflight()`]: reports problems with a peer, even before a ticket depends on
@@ -54,4 +54,4 @@ pub use session::{DownReason, GracefulRestartPolicy, NegotiatedParams};
 pub use speaker::{Speaker, State};
 pub use speaker_group::{PrefixCoverage, SpeakerGroup};
 pub use tcp_security::{TcpAoAlgorithm, TcpAuth, TcpAuthKey};
-pub use tierce_bfd::{BfdConfig, HopMode as BfdPath};
+pub use tierce_bfd::{BfdConfig, HopMode};

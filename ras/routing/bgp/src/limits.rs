@@ -33,13 +33,13 @@ pub const MAX_PREFIXES: usize = 4_096;
 /// 150 IPv6 prefixes of 17 octets each fit into 4,096 octets together with their attributes.
 pub const PREFIXES_PER_UPDATE: usize = 150;
 
-/// Applies to standard and large communities separately, and keeps the attributes within one
-/// UPDATE.
+/// Limits the standard and the large communities separately, so that a route's attributes fit into
+/// one UPDATE.
 pub const MAX_COMMUNITIES: usize = 32;
 
 pub const MAX_AS_PREPENDS: u8 = 16;
 
-/// With a larger backlog, the peer counts as stalled.
+/// If more unsent data than this is queued, the peer counts as stalled and the session ends.
 pub const MAX_SEND_BACKLOG_BYTES: usize = 1 << 20;
 
 pub const READ_BUFFER_BYTES: usize = 16 * 1_024;
@@ -52,7 +52,8 @@ pub const COMMAND_QUEUE_CAPACITY: usize = 256;
 /// Applies per speaker. Further anomalies are logged, but left out of the status.
 pub const MAX_ANOMALIES: usize = 32;
 
-/// Each peer needs one speaker, and sites usually have two to four edge routers.
+/// Limits the peers of a `SpeakerGroup`, which runs one speaker per peer. Sites usually have two to
+/// four edge routers.
 pub const MAX_SPEAKERS: usize = 8;
 
 /// How long a preflight waits for BFD once BGP is up. BFD starts with one packet a second.

@@ -1,8 +1,8 @@
 //! Terms as metrics: MED = MAX − (term − base), so that the newer term is the better route.
 //!
 //! A term has 64 bits and a MED has 32. The base is configured once for each ticket, below its
-//! first term. That leaves room for four billion grants. A term that does not fit is an error,
-//! because a wrapped metric would make the oldest term the best route.
+//! first term, and the MED covers about four billion terms above it. A term that does not fit is an
+//! error, because a wrapped metric would make routers prefer an older term.
 
 use std::fmt;
 
@@ -25,7 +25,7 @@ pub struct Med(pub u32);
 pub struct MedBase(pub BgpTerm);
 
 impl Med {
-    /// A route without a MED is also ranked with this value.
+    /// The MED of standby routes. The test collector also assigns it to a route that has no MED.
     pub const WORST: Self = Self(u32::MAX);
 }
 
@@ -48,8 +48,9 @@ impl MedBase {
 
 /// Returns the distance from `base` to `term` in metric steps.
 ///
-/// A term's upper 16 bits count the cluster's generations, and each generation skips 2^24 in the
-/// lower bits. No metric can hold such a jump, so it counts as 1/1,024 of `metric_range`.
+/// A term's upper 16 bits hold its generation, and each new generation also adds 2^24 to the lower
+/// bits. No metric can hold such a jump, so each generation counts as only 1/1,024 of
+/// `metric_range`. Returns `None` if the distance is negative or overflows.
 fn term_offset(base: BgpTerm, term: BgpTerm, metric_range: u32) -> Option<u64> {
     let generations = (term.0 >> 48).checked_sub(base.0 >> 48)?;
     let term_jumps = generations * ((1 << 48) + (1 << 24));

@@ -6,9 +6,9 @@
 //! | draining | from the term | GRACEFUL_SHUTDOWN | as configured | 0 |
 //! | standby | the worst | GRACEFUL_SHUTDOWN | one longer | 0 |
 //!
-//! A standby's gate is closed, so its route must lose against every other route. That must hold
-//! even if routers do not compare the MEDs of different neighbours, and even against a holder that
-//! is draining.
+//! A standby's gate is shut, so its route must lose against the holder's, even while the holder is
+//! draining. The longer AS path ensures that on routers that do not compare the MEDs of different
+//! neighbours.
 
 use std::fmt;
 

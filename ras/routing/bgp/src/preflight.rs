@@ -1,8 +1,8 @@
 //! Finds problems with a prefix before a ticket depends on it.
 //!
-//! The test connects a speaker with the real settings, compares both OPENs, and brings BFD up. It
-//! announces nothing. If a speaker is already running, ask that one instead: the router would
-//! refuse a second session from the same host, and the test would learn nothing else.
+//! The preflight connects a speaker with the real settings, checks the peer's OPEN, and brings BFD
+//! up. It announces nothing. If a speaker is already running, use `SpeakerHandle::preflight`
+//! instead, because the router would refuse a second session from the same host.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
@@ -20,13 +20,13 @@ use crate::speaker::{Speaker, State};
 use crate::wire::Notification;
 
 /// Connects to the peer with these settings, and lists what would prevent a fast and safe
-/// switch-over of the prefix. The last finding is [`Anomaly::Ready`] if the session works.
+/// switch-over of the prefix. The last entry is `Anomaly::SessionReady` if the session works.
 pub async fn preflight(config: &SpeakerConfig, prefix: IpNet, deadline: Instant) -> Vec<Anomaly> {
     match Speaker::spawn(config.clone()) {
         Ok(speaker) => {
-            let findings = speaker.preflight(prefix, deadline).await;
+            let anomalies = speaker.preflight(prefix, deadline).await;
             speaker.shutdown("preflight check finished").await;
-            findings
+            anomalies
         }
         Err(error) => vec![Anomaly::InvalidSettings(error)],
     }
@@ -36,11 +36,11 @@ impl SpeakerHandle {
     /// Runs the preflight checks on this running speaker, without disturbing its session.
     pub async fn preflight(&self, prefix: IpNet, deadline: Instant) -> Vec<Anomaly> {
         let config = self.config();
-        let mut findings = Vec::new();
+        let mut anomalies = Vec::new();
         if let Err(error) = config.checked_med(prefix, config.med_base.0) {
-            findings.push(Anomaly::InvalidSettings(error));
+            anomalies.push(Anomaly::InvalidSettings(error));
         }
-        findings.extend(check_next_hop_is_local(config, prefix));
+        anomalies.extend(check_next_hop_is_local(config, prefix));
 
         let mut watch = self.watch_status();
         let is_settled = |status: &SpeakerStatus| {
@@ -50,14 +50,14 @@ impl SpeakerHandle {
         // A timeout needs no handling here, because the status is evaluated either way.
         let _ = timeout_at(deadline.into(), watch.wait_for(is_settled)).await;
         let status = watch.borrow().clone();
-        findings.extend(status.anomalies);
+        anomalies.extend(status.anomalies);
         match status.negotiated.filter(|_| status.state == State::Established) {
             Some(peer) => {
-                self.check_established_session(prefix, peer, deadline, &mut findings).await;
+                self.check_established_session(prefix, peer, deadline, &mut anomalies).await;
             }
-            None => findings.push(Anomaly::NoSession(status.last_down_reason)),
+            None => anomalies.push(Anomaly::NoSession(status.last_down_reason)),
         }
-        findings
+        anomalies
     }
 
     async fn check_established_session(
@@ -65,14 +65,14 @@ impl SpeakerHandle {
         prefix: IpNet,
         peer: NegotiatedParams,
         deadline: Instant,
-        findings: &mut Vec<Anomaly>,
+        anomalies: &mut Vec<Anomaly>,
     ) {
         let is_ipv6 = matches!(prefix, IpNet::V6(_));
         let missing = Anomaly::FamilyNotNegotiated { is_ipv6 };
         if !(if is_ipv6 { peer.supports_ipv6 } else { peer.supports_ipv4 })
-            && !findings.contains(&missing)
+            && !anomalies.contains(&missing)
         {
-            findings.push(missing);
+            anomalies.push(missing);
         }
         let mut detection_time = None;
         if let Some(config) = &self.config().bfd {
@@ -86,17 +86,17 @@ impl SpeakerHandle {
             let configured = config.detection_time();
             match (detection_time, status.bfd) {
                 (Some(negotiated), _) if negotiated > configured => {
-                    findings.push(Anomaly::BfdSlow { negotiated, configured });
+                    anomalies.push(Anomaly::BfdSlow { negotiated, configured });
                 }
                 (None, Some(bfd)) => {
-                    findings.push(Anomaly::BfdDown { anomalies: bfd.anomalies });
+                    anomalies.push(Anomaly::BfdDown { anomalies: bfd.anomalies });
                 }
-                // BFD is either fast enough, or failed to start, which the speaker has already
-                // reported.
+                // Nothing to add: either BFD is fast enough, or it failed to start and the speaker
+                // has already reported that.
                 _ => {}
             }
         }
-        findings.push(Anomaly::Ready { peer, bfd_detection_time: detection_time });
+        anomalies.push(Anomaly::SessionReady { peer, bfd_detection_time: detection_time });
     }
 }
 
@@ -113,7 +113,8 @@ fn is_permanent_failure(reason: &DownReason) -> bool {
     }
 }
 
-/// The next hop must be this host, or traffic would not follow the ticket.
+/// The next hop must be an address of this host, or the router would not send the service's traffic
+/// here. Binding a socket to the address shows whether it is local.
 fn check_next_hop_is_local(config: &SpeakerConfig, prefix: IpNet) -> Option<Anomaly> {
     let next_hop = match prefix {
         IpNet::V4(_) => IpAddr::V4(config.next_hop_v4?),

@@ -1,11 +1,11 @@
-//! A BGP session on one TCP connection. The speaker and the collector both use it.
+//! A BGP session on one TCP connection, used by the speaker and by the tests' route collector.
 //!
 //! ```text
 //! connected ─ our OPEN ─► OpenSent ─ their OPEN, our KEEPALIVE ─► OpenConfirm ─ KEEPALIVE ─►
 //! Established ─ hold time without a message, error, NOTIFICATION, close ─► Closed
 //! ```
-//! It has no I/O and no clock: octets and the time go in, and [`Event`]s come out. A closed session
-//! stays closed. To reconnect, the owner makes a new one.
+//! A session has no I/O and no clock: octets and the time go in, and [`Event`]s come out. A closed
+//! session stays closed. To reconnect, the owner makes a new one.
 //!
 //! Invariants:
 //! - Every wait has a deadline: [`Session::next_deadline`] is `Some` until the session is closed.
@@ -28,15 +28,16 @@ use crate::limits::{MAX_HOLD_TIME, MIN_HOLD_TIME, OPEN_TIMEOUT};
 use crate::med::Asn;
 use crate::wire::{self, Deframer, Notification, ReceivedMessage};
 
-/// Applies to a peer whose OPEN offers graceful restart.
+/// How to treat a peer whose OPEN offers graceful restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum GracefulRestartPolicy {
     /// Reports an anomaly and continues. Our OPEN lacks the capability, so the peer must not keep
     /// our routes (RFC 4724 section 4.2), but a faulty router might.
     #[default]
     Report,
-    /// Refuses a peer that offers graceful restart for a family that we announce. An offer without
-    /// families ("aware", the default of BIRD and FRR) is harmless, and is only reported.
+    /// Refuses a peer that offers graceful restart for IPv4 or IPv6 unicast. An offer that lists no
+    /// address family is harmless, and is only reported. BIRD and FRR send such an offer by
+    /// default.
     Refuse,
 }
 
@@ -49,7 +50,8 @@ pub struct SessionConfig {
     /// An empty list accepts any AS.
     pub allowed_peer_as: Vec<Asn>,
     pub graceful_restart: GracefulRestartPolicy,
-    /// False for a speaker, so that malformed UPDATEs cannot affect it.
+    /// Whether received UPDATEs are decoded or ignored. A speaker ignores them, so that a malformed
+    /// one cannot end its session.
     pub decodes_updates: bool,
 }
 
@@ -77,7 +79,8 @@ pub enum DownReason {
     LocalShutdown,
     /// The peer stopped reading from the connection (RFC 9687).
     SendStalled,
-    /// Signalled to the peer with the Cease subcode of RFC 9384.
+    /// BFD has detected a path failure, or the site has declared its path down. The peer is sent
+    /// the Cease subcode "BFD Down" (RFC 9384).
     BfdDown,
 }
 
@@ -135,7 +138,7 @@ pub struct Session {
 impl Session {
     /// Starts a session on a new connection, and queues our OPEN.
     pub fn new(config: SessionConfig, now: Instant) -> Self {
-        // Both ends of the clamp fit into two octets of seconds.
+        // The cast cannot overflow, because `MAX_HOLD_TIME` is 65,535 seconds.
         let hold_secs = config.hold_time.clamp(MIN_HOLD_TIME, MAX_HOLD_TIME).as_secs() as u16;
         let open = wire::encode_open(config.local_as, hold_secs, config.router_id);
         Self {
@@ -270,7 +273,8 @@ impl Session {
             _ => None,
         });
         let Some(asn) = four_octet_asn else {
-            // RFC 5492 section 3: name the capability that is missing (code 65, 4 octets).
+            // The NOTIFICATION must contain the missing capability (RFC 5492 section 3): code 65
+            // for four-octet AS numbers, length 4, and our AS number.
             let mut missing = vec![65, 4];
             missing.extend_from_slice(&self.config.local_as.0.to_be_bytes());
             return self.refuse(Notification::new(Notification::UNSUPPORTED_CAPABILITY, missing));
@@ -291,10 +295,10 @@ impl Session {
         if offered_hold_time < MIN_HOLD_TIME {
             return self.refuse(Notification::new(Notification::UNACCEPTABLE_HOLD_TIME, []));
         }
-        let family = |wanted| {
+        let offers_family = |wanted| {
             capabilities.iter().any(|capability| {
-                matches!(capability, BgpCapability::MultiProtocolExtensions(family)
-                    if family.address_type() == wanted)
+                matches!(capability, BgpCapability::MultiProtocolExtensions(offers_family)
+                    if offers_family.address_type() == wanted)
             })
         };
         let is_multiprotocol =
@@ -306,9 +310,10 @@ impl Session {
             router_id,
             hold_time: offered_hold_time
                 .min(self.config.hold_time.clamp(MIN_HOLD_TIME, MAX_HOLD_TIME)),
-            // RFC 4760 section 8: without the capability, IPv4 unicast is meant.
-            supports_ipv4: !is_multiprotocol || family(AddressType::Ipv4Unicast),
-            supports_ipv6: family(AddressType::Ipv6Unicast),
+            // A peer that offers no multiprotocol capability (RFC 4760 section 8) implicitly
+            // supports IPv4 unicast.
+            supports_ipv4: !is_multiprotocol || offers_family(AddressType::Ipv4Unicast),
+            supports_ipv6: offers_family(AddressType::Ipv6Unicast),
             offers_graceful_restart: !anomalies.is_empty(),
         };
         let may_keep_routes = anomalies.iter().any(Anomaly::may_keep_stale_routes);
@@ -330,7 +335,8 @@ impl Session {
         self.hold_deadline = now + self.hold_time();
     }
 
-    /// RFC 4271 section 4.4: a third of the hold time is a reasonable interval.
+    /// Also schedules the next KEEPALIVE after a third of the hold time, as RFC 4271 section 4.4
+    /// suggests.
     fn send_keepalive(&mut self, now: Instant) {
         self.events.push_back(Event::Send(wire::encode_keepalive()));
         self.next_keepalive_at = Some(now + self.hold_time() / 3);
@@ -477,7 +483,7 @@ mod tests {
             9,
         );
         let now = Instant::now();
-        let finding = Anomaly::GracefulRestart {
+        let anomaly = Anomaly::GracefulRestart {
             affects_our_families: true,
             restart_time: Duration::from_mins(2),
         };
@@ -485,7 +491,7 @@ mod tests {
         let mut lenient = Session::new(session_config(65_002, 2), now);
         lenient.handle_bytes(now, &octets);
         assert!(lenient.is_open_confirm());
-        assert!(drain_events(&mut lenient).contains(&Event::Anomaly(finding)));
+        assert!(drain_events(&mut lenient).contains(&Event::Anomaly(anomaly)));
 
         let strict_config = || SessionConfig {
             graceful_restart: GracefulRestartPolicy::Refuse,

@@ -89,7 +89,7 @@ pub enum Input<'a> {
     Shutdown {
         text: &'a str,
     },
-    /// A deadline may have passed.
+    /// Makes the speaker check its timers. Send this at the time that `poll_deadline` returns.
     Tick,
 }
 
@@ -103,14 +103,15 @@ pub enum Effect {
     /// The driver must close the connection after flushing the earlier `Send` effects.
     Close,
     Up(NegotiatedParams),
-    /// Also reports a failed connection attempt.
+    /// The session has ended, or a connection attempt has failed.
     Down(DownReason),
     Anomaly(Anomaly),
 }
 
 #[derive(Debug, Clone, Copy)]
 struct RouteEntry {
-    /// Kept after a withdrawal. `None` if the prefix has only been announced as a standby.
+    /// Kept after a withdrawal, so that an older term is still refused. `None` if the prefix has
+    /// only been announced as a standby.
     newest_term: Option<BgpTerm>,
     /// `None` once the prefix is withdrawn.
     offer: Option<RouteOffer>,
@@ -216,8 +217,8 @@ impl Speaker {
         self.state
     }
 
-    /// Returns the Adj-RIB-Out of the current session, which is empty unless the session is
-    /// established.
+    /// Returns the routes sent to the peer in the current session (the Adj-RIB-Out). The map is
+    /// empty unless the session is established.
     pub fn advertised_routes(&self) -> BTreeMap<IpNet, RouteOffer> {
         if self.state != State::Established {
             return BTreeMap::new();
@@ -246,7 +247,8 @@ impl Speaker {
         }
     }
 
-    /// Stores `offer` for later sessions too. If `term` is `None`, the recorded term is kept.
+    /// Records `offer` for this and later sessions, and sends it if a session is established. If
+    /// `term` is `None`, the prefix keeps its recorded term.
     fn advertise(&mut self, prefix: IpNet, term: Option<BgpTerm>, offer: RouteOffer) {
         if !self.routes.contains_key(&prefix) && self.routes.len() >= MAX_PREFIXES {
             return self.report_anomaly(Anomaly::TooManyPrefixes);
@@ -365,7 +367,7 @@ impl Speaker {
                     self.announce_all();
                 }
                 Event::RouteRefresh => self.handle_route_refresh(now),
-                Event::Update(_) => {} // Never emitted: `wants_routes` is false.
+                Event::Update(_) => {} // Never emitted: `decodes_updates` is false.
                 Event::Down(reason) => {
                     self.state = State::Idle;
                     self.deferred_refresh_at = None;
@@ -500,7 +502,7 @@ mod tests {
             (drain, Some(Role::Draining)),
             (announce_input(5), Some(Role::Holder)),
             (standby, Some(Role::Standby)),
-            // Neither a late command of an older grant nor a drain makes a standby serve.
+            // Neither an announcement with a stale term nor a drain changes the standby role.
             (announce_input(4), Some(Role::Standby)),
             (drain, Some(Role::Standby)),
             (Input::PathDown, None),

@@ -1,7 +1,7 @@
 //! One to eight peers behind one handle, so that a site's prefix goes to all of its edge routers.
 //!
-//! Each peer has its own speaker, and none waits for another. A request is checked against all
-//! speakers first, so either all of them get it or none does.
+//! Each peer has its own speaker, and none waits for another. An announcement is validated against
+//! the settings of all speakers first, so one that is invalid for any peer is sent to none.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ use crate::med::BgpTerm;
 use crate::offer::Role;
 use crate::speaker::Speaker;
 
-/// Running speakers, one for each peer. Dropping them shuts them down cleanly.
+/// Running speakers, one for each peer. Dropping the group shuts them down cleanly.
 #[derive(Debug)]
 pub struct SpeakerGroup(Vec<SpeakerHandle>);
 
@@ -29,7 +29,7 @@ pub struct SpeakerGroup(Vec<SpeakerHandle>);
 pub struct PrefixCoverage {
     /// Includes peers without an established session.
     pub total_peers: usize,
-    /// Includes draining routes.
+    /// The number of peers that have been sent a holder's route, whether or not it is draining.
     pub as_holder: usize,
     pub as_standby: usize,
 }
@@ -149,7 +149,7 @@ impl SpeakerGroup {
             for watch in &mut watches {
                 changes.push(Box::pin(async {
                     if watch.changed().await.is_err() {
-                        std::future::pending::<()>().await; // A stopped speaker never changes.
+                        std::future::pending::<()>().await; // A stopped speaker's status is final.
                     }
                 }));
             }
@@ -170,7 +170,8 @@ impl SpeakerGroup {
         for speaker in self.0 {
             shutdowns.push(Box::pin(speaker.shutdown(text)));
         }
-        // In parallel, so that a peer that reads nothing cannot delay the others.
+        // Poll all shutdowns concurrently, so that a peer that reads nothing cannot delay the
+        // others.
         poll_fn(|context| {
             shutdowns.retain_mut(|shutdown| shutdown.as_mut().poll(context).is_pending());
             if shutdowns.is_empty() { Poll::Ready(()) } else { Poll::Pending }

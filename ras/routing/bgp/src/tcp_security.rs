@@ -60,9 +60,9 @@ pub enum TcpAoAlgorithm {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TcpAuth {
-    /// RFC 2385.
+    /// The TCP MD5 signature option (RFC 2385).
     Md5(TcpAuthKey),
-    /// RFC 5925, with a single master key.
+    /// The TCP Authentication Option (RFC 5925), with a single master key.
     Ao {
         key: TcpAuthKey,
         /// The KeyID in outgoing segments.
@@ -73,8 +73,9 @@ pub enum TcpAuth {
     },
 }
 
-/// Must be called before connecting. `max_routers` enables GTSM.
-pub(crate) fn configure_socket(
+/// Must be called before connecting. If `max_routers` is set, the kernel drops segments that have
+/// crossed more routers than that (GTSM, RFC 5082).
+pub(crate) fn apply_security_options(
     socket: &impl AsFd,
     peer: IpAddr,
     tcp_auth: Option<&TcpAuth>,
@@ -111,7 +112,7 @@ pub(crate) fn configure_socket(
     }
 }
 
-/// Tries the option on a scratch socket, so that missing support is reported at startup.
+/// Sets `tcp_auth` on a scratch socket, so that missing kernel support is reported at startup.
 pub(crate) fn check_kernel_support(
     peer: IpAddr,
     tcp_auth: Option<&TcpAuth>,
@@ -119,7 +120,7 @@ pub(crate) fn check_kernel_support(
     let Some(requested) = tcp_auth else { return Ok(()) };
     let domain = if peer.is_ipv4() { socket2::Domain::IPV4 } else { socket2::Domain::IPV6 };
     let result = socket2::Socket::new(domain, socket2::Type::STREAM, None)
-        .and_then(|socket| configure_socket(&socket, peer, tcp_auth, None));
+        .and_then(|socket| apply_security_options(&socket, peer, tcp_auth, None));
     let mechanism = match requested {
         TcpAuth::Md5(_) => "TCP MD5",
         TcpAuth::Ao { .. } => "TCP-AO",
@@ -138,7 +139,8 @@ fn describe_sockopt_error(error: &io::Error) -> String {
     }
 }
 
-/// `struct tcp_md5sig`: address, flags, prefix length, key length, interface, key.
+/// Lays out the kernel's `struct tcp_md5sig`. Its fields are: address, flags, prefix length, key
+/// length, interface and key.
 fn encode_tcp_md5sig(peer: IpAddr, TcpAuthKey(key): &TcpAuthKey) -> [u8; 216] {
     let mut request = [0; 216];
     request[..128].copy_from_slice(&encode_sockaddr(peer));
@@ -147,8 +149,9 @@ fn encode_tcp_md5sig(peer: IpAddr, TcpAuthKey(key): &TcpAuthKey) -> [u8; 216] {
     request
 }
 
-/// `struct tcp_ao_add`: address, algorithm, interface, flags, reserved, prefix length, send and
-/// receive KeyID, MAC length (0: the default of 12), key flags, key length, key.
+/// Lays out the kernel's `struct tcp_ao_add`. Its fields are: address, algorithm, interface, flags,
+/// reserved, prefix length, send and receive KeyID, MAC length (0 selects the default of 12), key
+/// flags, key length and key.
 fn encode_tcp_ao_add(
     peer: IpAddr,
     TcpAuthKey(key): &TcpAuthKey,
@@ -169,7 +172,8 @@ fn encode_tcp_ao_add(
     request
 }
 
-/// `struct sockaddr_storage` with port 0: the key is for all ports of the peer.
+/// Lays out a `struct sockaddr_storage`. The port stays 0, because an authentication key applies to
+/// all ports of the peer.
 fn encode_sockaddr(peer: IpAddr) -> [u8; 128] {
     let mut storage = [0; 128];
     let (family, offset) = if peer.is_ipv4() { (libc::AF_INET, 4) } else { (libc::AF_INET6, 8) };

@@ -60,7 +60,7 @@ impl Notification {
     /// Administrative shutdown (RFC 9003).
     pub const ADMIN_SHUTDOWN: (u8, u8) = (6, 2);
     pub const CONNECTION_REJECTED: (u8, u8) = (6, 5);
-    /// Replaced by another connection of the same peer.
+    /// The connection is closed in favour of another one between the same peers (RFC 4486).
     pub const CONNECTION_COLLISION: (u8, u8) = (6, 7);
     /// The Cease subcode of RFC 9384.
     pub const BFD_DOWN: (u8, u8) = (6, 10);
@@ -71,7 +71,8 @@ impl Notification {
         Self { code, subcode, data: data.into() }
     }
 
-    /// Administrative shutdown with a text (RFC 9003: one length octet, at most 128 octets here).
+    /// Builds an administrative shutdown that carries `text` for the peer's operator (RFC 9003).
+    /// The text is truncated to 128 octets.
     pub fn shutdown(text: &str) -> Self {
         let mut end = text.len().min(128);
         while !text.is_char_boundary(end) {
@@ -89,7 +90,8 @@ impl Notification {
     }
 
     fn decode(body: &[u8]) -> Self {
-        // The header check guarantees two octets, but do not rely on it.
+        // `Deframer::next_message` ensures that the body has two octets. The fallback to 0 only
+        // rules out a panic.
         let octet = |offset| body.get(offset).copied().unwrap_or(0);
         Self { code: octet(0), subcode: octet(1), data: body.get(2..).unwrap_or(&[]).to_vec() }
     }
@@ -117,7 +119,8 @@ impl fmt::Display for Notification {
             _ => "unknown reason",
         };
         write!(f, "{name} ({}/{})", self.code, self.subcode)?;
-        // RFC 9003: shutdown and reset carry a text for humans.
+        // An administrative shutdown may carry a text for the operator, after one length octet (RFC
+        // 9003).
         if (self.code, self.subcode) == Notification::ADMIN_SHUTDOWN
             && let Some(text) = self.data.get(1..).filter(|text| !text.is_empty())
         {
@@ -379,7 +382,8 @@ fn extended_optional_attribute(value: PathAttributeValue) -> Option<PathAttribut
     attribute_with_flags(true, false, true, value)
 }
 
-/// `None` only for flags that contradict the attribute, which the tests below rule out.
+/// Returns `None` if the flags are invalid for this attribute type. That would be a bug in the
+/// caller, so debug builds panic instead.
 fn attribute_with_flags(
     optional: bool,
     transitive: bool,

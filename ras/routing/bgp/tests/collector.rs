@@ -1,4 +1,4 @@
-//! Speakers against the embedded collector, on loopback sockets.
+//! Tests speakers over loopback against the collector, an in-process BGP router.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -110,7 +110,9 @@ async fn silent_peer_loses_route_after_hold_time() {
         let (mut speaker_side, _) = relay.accept().await.unwrap();
         let mut collector_side = TcpStream::connect(upstream).await.unwrap();
         tokio::select! {
-            _ = tokio::io::copy_bidirectional(&mut speaker_side, &mut collector_side) => panic!("closed too early"),
+            _ = tokio::io::copy_bidirectional(&mut speaker_side, &mut collector_side) => {
+                panic!("closed too early")
+            }
             _ = silenced => {}
         }
         std::future::pending::<()>().await;
@@ -271,7 +273,8 @@ async fn collector_binds_only_to_loopback() {
 
 #[tokio::test]
 async fn router_offering_graceful_restart_is_reported() {
-    // OPEN of AS 65000: four-octet AS, and graceful restart of 120 s for IPv4 unicast.
+    // Build an OPEN from AS 65000 that offers four-octet AS numbers, and graceful restart of 120 s
+    // for IPv4 unicast.
     let mut open = vec![0xff; 16];
     let capabilities = [65, 4, 0, 0, 0xfd, 0xe8, 64, 6, 0, 120, 0, 1, 1, 0x80];
     open.extend_from_slice(&[0, 29 + 2 + 14, 1, 4, 0xfd, 0xe8, 0, 9, 10, 0, 0, 254, 16, 2, 14]);
@@ -284,8 +287,8 @@ async fn router_offering_graceful_restart_is_reported() {
         let (mut peer, _) = router.accept().await.unwrap();
         peer.write_all(&open).await.unwrap();
         let restart_time = Duration::from_mins(2);
-        let finding = Anomaly::GracefulRestart { affects_our_families: true, restart_time };
-        wait_for_status(&speaker, |status| status.anomalies.contains(&finding)).await;
+        let anomaly = Anomaly::GracefulRestart { affects_our_families: true, restart_time };
+        wait_for_status(&speaker, |status| status.anomalies.contains(&anomaly)).await;
         if policy == GracefulRestartPolicy::Refuse {
             let has_refused = |status: &tierce_bgp::SpeakerStatus| {
                 matches!(&status.last_down_reason, Some(DownReason::RefusedLocally(_)))

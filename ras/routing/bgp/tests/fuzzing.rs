@@ -1,5 +1,5 @@
-//! Fuzz targets for `Session` and `Speaker`: neither may panic, and a closed session reports one
-//! reason.
+//! Fuzz targets for `Session` and `Speaker`. Neither may panic, and a session that closes must emit
+//! exactly one `Event::Down`.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};

@@ -1,5 +1,6 @@
-//! Speakers with the embedded collector, with real routers, and with hostile neighbours.
-#![allow(clippy::unwrap_used)] // all of it is test code
+//! BGP integration tests: against an in-process router, against real routers, and with fuzzed
+//! input.
+#![allow(clippy::unwrap_used)] // A panic in a helper only fails the test.
 
 mod collector;
 mod common;

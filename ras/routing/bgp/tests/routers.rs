@@ -132,8 +132,8 @@ fn spawn_speaker(number: u8, port: u16) -> SpeakerHandle {
     config.local_addr = Some(common::next_hop(number).into());
     config.communities = vec![(65_001 << 16) | 7];
     config.large_communities = vec![(65_001, 1, 2)];
-    // The strict policy must accept the harmless graceful restart capability that both routers send
-    // by default.
+    // Use the strict policy, to prove that it accepts the harmless graceful restart offer that BIRD
+    // and FRR send by default.
     config.graceful_restart = GracefulRestartPolicy::Refuse;
     Speaker::spawn(config).unwrap()
 }
@@ -211,7 +211,8 @@ protocol bgp site{number} {{
             times[10], times[19]
         );
 
-        // Neither side offers graceful restart that could keep a dead site's route.
+        // The route of a killed speaker must disappear at once, because graceful restart was not
+        // negotiated.
         let status = a.watch_status().borrow().clone();
         println!("BIRD's OPEN: {:?}", status.anomalies);
         a.kill();

@@ -76,8 +76,8 @@ async fn wait_for_bfd_up(speaker: &SpeakerHandle) {
     wait_for_status(speaker, up).await;
 }
 
-/// Checks that a frozen router and a lost ticket both end the session within 2 s, and that it
-/// recovers.
+/// Checks that the session ends within 2 s after the router freezes, and that the route disappears
+/// within 2 s after `set_path_down`. The session must recover from both.
 async fn assert_bfd_lifecycle(link: &RouterLink, show_command: &str, hop_mode: HopMode) {
     let mut config = protected_config();
     config.bfd = config.bfd.map(|bfd| BfdConfig { hop_mode, ..bfd });
@@ -90,9 +90,9 @@ async fn assert_bfd_lifecycle(link: &RouterLink, show_command: &str, hop_mode: H
     // A separate preflight must not disturb the running session.
     let since = speaker.watch_status().borrow().state_since;
     let deadline = Instant::now() + Duration::from_secs(1);
-    let findings = preflight(speaker.config(), service_prefix(), deadline).await;
-    assert!(matches!(findings.last(), Some(Anomaly::NoSession(_))), "{findings:?}");
-    assert!(matches!(findings[0], Anomaly::BfdStartFailed(_)), "{findings:?}");
+    let anomalies = preflight(speaker.config(), service_prefix(), deadline).await;
+    assert!(matches!(anomalies.last(), Some(Anomaly::NoSession(_))), "{anomalies:?}");
+    assert!(matches!(anomalies[0], Anomaly::BfdStartFailed(_)), "{anomalies:?}");
     wait_for_bfd_up(&speaker).await;
     assert_eq!(
         speaker.watch_status().borrow().state_since,
@@ -100,7 +100,7 @@ async fn assert_bfd_lifecycle(link: &RouterLink, show_command: &str, hop_mode: H
         "the running session was disturbed"
     );
 
-    // The router falls silent. The hold time is 9 s.
+    // Freeze the router. BFD must end the session long before the hold time of 9 s.
     link.set_frozen(true);
     let started_at = Instant::now();
     let lost = |status: &tierce_bgp::SpeakerStatus| {
@@ -113,7 +113,7 @@ async fn assert_bfd_lifecycle(link: &RouterLink, show_command: &str, hop_mode: H
     wait_for_bfd_up(&speaker).await;
     link.wait_for_output(show_command, |output| output.contains("4294967288")).await;
 
-    // The site loses its ticket.
+    // Declare the path down, as a site does when it loses its ticket.
     let started_at = Instant::now();
     speaker.set_path_down().unwrap();
     link.wait_for_output(show_command, |output| !output.contains("4294967288")).await;
@@ -152,7 +152,7 @@ fn bfd_ends_frr_session_before_hold_time() {
     let hop_mode = HopMode::MultiHop { max_routers: 1 };
     let show_command = "show bgp ipv4 unicast 192.0.2.10/32";
     run_in_namespace(&link.site_ns, async || {
-        assert_bfd_lifecycle(&link, show_command, hop_mode).await
+        assert_bfd_lifecycle(&link, show_command, hop_mode).await;
     });
 }
 
@@ -202,27 +202,29 @@ fn preflight_reports_each_misconfiguration() {
     run_in_namespace(&link.site_ns, async || {
         let deadline = || Instant::now() + Duration::from_secs(6);
         let run_preflight = async |change: fn(&mut SpeakerConfig)| {
-            // BIRD restarts after each session, and can lose a signed connection meanwhile.
+            // Wait until BIRD listens again. It restarts its BGP protocol after each session, and
+            // can lose a TCP MD5 connection that arrives during the restart.
             link.wait_for_output("show protocols", |output| output.contains("Passive")).await;
             let mut config = protected_config();
             change(&mut config);
-            let findings = preflight(&config, service_prefix(), deadline()).await;
+            let anomalies = preflight(&config, service_prefix(), deadline()).await;
             println!(
                 "{}\n",
-                findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
+                anomalies.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
             );
-            findings
+            anomalies
         };
 
-        let findings = run_preflight(|_| {}).await;
-        let is_graceful_restart = |finding: &Anomaly| {
-            matches!(finding, Anomaly::GracefulRestart { affects_our_families: true, .. })
+        let anomalies = run_preflight(|_| {}).await;
+        let is_graceful_restart = |anomaly: &Anomaly| {
+            matches!(anomaly, Anomaly::GracefulRestart { affects_our_families: true, .. })
         };
-        assert!(findings.iter().any(is_graceful_restart), "{findings:?}");
+        assert!(anomalies.iter().any(is_graceful_restart), "{anomalies:?}");
         let detection_time = Some(Duration::from_millis(300));
-        assert!(
-            matches!(findings.last(), Some(Anomaly::Ready { bfd_detection_time: bfd, .. }) if *bfd == detection_time)
-        );
+        assert!(matches!(
+            anomalies.last(),
+            Some(Anomaly::SessionReady { bfd_detection_time: bfd, .. }) if *bfd == detection_time
+        ));
 
         let wrong_as = run_preflight(|config| config.peer_as = tierce_bgp::Asn(65_009)).await;
         assert!(wrong_as.contains(&Anomaly::PeerAsMismatch { actual: common::ROUTER_AS }));
@@ -238,7 +240,8 @@ fn preflight_reports_each_misconfiguration() {
             run_preflight(|config| config.next_hop_v4 = Some([198, 51, 100, 77].into())).await;
         assert!(matches!(wrong_hop[0], Anomaly::NextHopNotLocal { .. }));
 
-        // The reset from a closed port is unsigned, so a socket with a key would drop it.
+        // Turn TCP MD5 and TTL security off for this case. The reset from a closed port is
+        // unsigned, so the kernel would drop it and the connection attempt would time out.
         let closed = run_preflight(|config| {
             config.peer.set_port(1_790);
             (config.tcp_auth, config.ttl_security) = (None, None);
@@ -249,7 +252,7 @@ fn preflight_reports_each_misconfiguration() {
         assert_eq!(closed.last(), Some(&refused));
 
         let wrong_key = run_preflight(|config| {
-            config.tcp_auth = Some(TcpAuth::Md5(TcpAuthKey::new("x").unwrap()))
+            config.tcp_auth = Some(TcpAuth::Md5(TcpAuthKey::new("x").unwrap()));
         });
         let silent = Anomaly::NoSession(Some(DownReason::ConnectFailed(ErrorKind::TimedOut)));
         assert_eq!(wrong_key.await.last(), Some(&silent));

@@ -18,7 +18,8 @@ use crate::limits::{MAX_RESPONSE_BYTES, READ_CHUNK_BYTES};
 pub(crate) struct Framing {
     pub daemon_name: &'static str,
     pub command_terminator: u8,
-    /// Must inspect only the end of the buffer, so that reading takes linear time.
+    /// Called with the whole buffer after every read. It must inspect only the end, or reading a
+    /// long response would take quadratic time.
     pub is_response_complete: fn(&[u8]) -> bool,
 }
 

@@ -2,9 +2,9 @@
 
 use ipnet::IpNet;
 
-/// Errors of this crate. Each says what happened, its effect, and the next step.
+/// A failed request to a routing daemon. Each message gives the problem, its effect and a remedy.
 ///
-/// All requests are idempotent, so they may be repeated.
+/// All requests are idempotent, so the caller may repeat one after any error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RouterError {
     #[error(
@@ -65,7 +65,7 @@ pub enum RouterError {
     )]
     PipesLocked { daemon: &'static str },
     #[error("{reason}; nothing was sent; correct the settings")]
-    Invalid { reason: String },
+    InvalidInput { reason: String },
 }
 
 impl RouterError {

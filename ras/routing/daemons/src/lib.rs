@@ -11,19 +11,20 @@
 //!
 //! | daemon | how | call | until the neighbour has it |
 //! |---|---|---|---|
-//! | BIRD, BGP | a kernel route; a filter turns its window into the metric | 0.11 ms | 0.23 ms |
+//! | BIRD, BGP | a kernel route; the metric is in its `window` attribute | 0.11 ms | 0.23 ms |
 //! | BIRD, OSPF | the same | 0.24 ms | 0.42 ms |
 //! | FRR, BGP | a `network` line with a route map of its own, over `bgpd.vty` | 1.1 ms | 52 ms |
 //! | FRR, OSPF | the route map of `redistribute connected`, over `ospfd.vty` | 1.2 ms | 1.9 ms |
-//! | GoBGP | `AddPathRequest` over gRPC | 0.32 ms | 0.42 ms |
+//! | GoBGP | `AddPath` over gRPC | 0.32 ms | 0.42 ms |
 //! | ExaBGP | `announce route` over its pipes | 0.38 ms | 0.86 ms |
 //!
-//! These are medians of 20 term changes, measured by `tests/daemons` on two cores under a load of
-//! 18, with BIRD as the neighbour. For OSPF, the time ends when the LSA is in BIRD's database.
+//! The times are medians of 20 term changes, measured by `tests/daemons` on two cores at a load
+//! average of 18, with BIRD as the neighbour. For OSPF, the time ends when the LSA is in BIRD's
+//! database.
 //!
-//! A daemon keeps announcing a route after the agent has died. So routes never keep two sites
-//! apart: the gate and the newer term do. With FRR, the route also ends with the lifetime of the
-//! address.
+//! A daemon keeps announcing a route after the agent has died. So safety never depends on a
+//! withdrawal: the old holder's gate blocks its traffic, and routers prefer the newer term. With
+//! FRR, the route also disappears when the lifetime of the service address ends.
 //!
 //! Invariants:
 //! - *in place*: a newer metric replaces the older one. The prefix is never withdrawn in between.

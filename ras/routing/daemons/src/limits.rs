@@ -19,7 +19,8 @@ pub const LEARN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Keeps a route's attributes within one UPDATE, as in `tierce-bgp`.
 pub const MAX_COMMUNITIES: usize = 32;
 
-/// Further neighbours are ignored. Only a route server has more, not a site's router.
+/// The number of a daemon's neighbours that are examined; any others are ignored. A site's router
+/// has far fewer.
 pub const MAX_PEERS: usize = 256;
 
 /// Applies to protocol and route map names in the settings.
@@ -29,6 +30,6 @@ pub const MAX_NAME_LEN: usize = 63;
 /// and some daemons treat zero as unset.
 pub const OSPF_METRIC_RANGE: std::ops::RangeInclusive<u32> = 1..=0xff_fffe;
 
-/// Each marker sent to ExaBGP carries one random bit, so stale responses in the pipe match the
-/// pattern in 1 of 256 cases.
+/// The number of commands in the random pattern that resynchronizes ExaBGP's pipes. Each command
+/// encodes one bit, so eight stale responses match the pattern by chance in 1 of 256 cases.
 pub const SYNC_MARKER_COUNT: u8 = 8;

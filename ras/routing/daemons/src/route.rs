@@ -11,11 +11,12 @@ use crate::limits::MAX_COMMUNITIES;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
     pub prefix: IpNet,
-    /// The ticket's term as a metric: BGP's MED, OSPF's E2 metric. The lower, the newer.
+    /// The BGP MED or the OSPF type 2 external metric. A newer ticket term has a lower value, which
+    /// routers prefer.
     pub metric: u32,
     /// The next hop, if it is not the router itself.
     pub next_hop: Option<IpAddr>,
-    /// Communities of RFC 1997.
+    /// BGP communities (RFC 1997), each with the AS number in its upper 16 bits.
     pub communities: Vec<u32>,
 }
 
@@ -28,7 +29,7 @@ impl Route {
     /// Checks only the rules that apply to all daemons.
     pub(crate) fn validate(&self) -> Result<(), RouterError> {
         validate_prefix(self.prefix)?;
-        let invalid = |message: String| Err(RouterError::Invalid { reason: message });
+        let invalid = |message: String| Err(RouterError::InvalidInput { reason: message });
         if self.communities.len() > MAX_COMMUNITIES {
             return invalid(format!("more than {MAX_COMMUNITIES} communities on {}", self.prefix));
         }
@@ -41,13 +42,14 @@ impl Route {
     }
 }
 
-/// Refuses host bits, because daemons treat them differently.
+/// Refuses a prefix with host bits set, because the daemons do not agree on what such a prefix
+/// means.
 pub(crate) fn validate_prefix(prefix: IpNet) -> Result<(), RouterError> {
     if prefix.trunc() == prefix {
         return Ok(());
     }
     let message = format!("{prefix} has host bits set (did you mean {}?)", prefix.trunc());
-    Err(RouterError::Invalid { reason: message })
+    Err(RouterError::InvalidInput { reason: message })
 }
 
 /// Uses the usual notation (`65001:7`), separated by spaces.
@@ -125,8 +127,8 @@ pub enum Check {
     Configuration,
     /// Neighbours are up.
     Peers,
-    /// No neighbour keeps the route of a dead site. Neighbours do that only if our side asks for
-    /// it, so we check our side.
+    /// The daemon does not request graceful restart, which would make its neighbours keep the route
+    /// of a dead site.
     GracefulRestart,
     /// The outbound filter accepts the prefix.
     ExportPolicy,
@@ -137,7 +139,7 @@ pub enum Grade {
     Good,
     /// The switch-over will work, but may be degraded.
     Weak,
-    /// The switch-over will not work.
+    /// The switch-over will fail, or a dead site's route will linger.
     Bad,
 }
 
@@ -174,9 +176,9 @@ impl Assessment {
         }
         let grade = if report.count_peers_up() == 0 { Grade::Bad } else { Grade::Weak };
         let message = |peer: &&Peer| format!("{} is down", peer.name);
-        let finding =
+        let to_assessment =
             |message| Self { check: Check::Peers, grade, message, remedy: remedy.to_owned() };
-        down.iter().map(message).map(finding).collect()
+        down.iter().map(message).map(to_assessment).collect()
     }
 }
 

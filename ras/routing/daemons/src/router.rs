@@ -9,7 +9,8 @@ use crate::route::{Assessment, ExportReport, Route, validate_prefix};
 use crate::settings::Daemon;
 use crate::{bird, exabgp, frr, gobgp};
 
-/// An open connection to one daemon, checked before it is needed.
+/// A connection to one routing daemon. It is opened in advance, so that an announcement needs no
+/// handshake.
 ///
 /// If the daemon has restarted, the next call reconnects within its own deadline.
 #[derive(Debug)]
@@ -150,7 +151,7 @@ impl Router {
 mod tests {
     use super::*;
 
-    /// An agent runs these calls as tasks.
+    /// The futures must be `Send`, because an agent runs these calls in spawned tasks.
     #[test]
     fn router_futures_are_send() {
         fn assert_send<T: Send>(_: T) {}

@@ -33,10 +33,9 @@ impl RoutingProtocol {
     ///
     /// # Errors
     ///
-    /// Returns `RouterError::Invalid` if `term` is below `base` or too far above it. The metric
-    /// never wraps around.
+    /// Fails if `term` is below `base` or too far above it. The metric never wraps around.
     pub fn metric_for_term(self, base: u64, term: u64) -> Result<u32, RouterError> {
-        let invalid = |message: String| RouterError::Invalid { reason: message };
+        let invalid = |message: String| RouterError::InvalidInput { reason: message };
         match self {
             Self::Bgp => {
                 let med = tierce_bgp::MedBase(tierce_bgp::BgpTerm(base))
@@ -56,13 +55,14 @@ impl RoutingProtocol {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BirdSettings {
-    /// Control socket; a restricted one is enough.
+    /// The path of BIRD's control socket. Read-only access is enough.
     pub socket: PathBuf,
     pub protocol: RoutingProtocol,
     /// The BIRD protocol instances that face the neighbours. Empty selects all instances of
     /// `protocol`.
     pub protocol_names: Vec<String>,
-    /// Must hold no other routes, and no policy routing rule may refer to it.
+    /// The kernel routing table through which routes are passed to BIRD. It must hold no other
+    /// routes, and no policy routing rule may refer to it.
     pub kernel_table: u32,
 }
 
@@ -78,7 +78,7 @@ pub struct FrrSettings {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GoBgpSettings {
-    /// `http://127.0.0.1:50051`, or `unix:///run/gobgp.sock`.
+    /// The gRPC endpoint, such as `http://127.0.0.1:50051` or `unix:///run/gobgp.sock`.
     pub api_url: String,
 }
 
@@ -143,9 +143,9 @@ impl Daemon {
         }
     }
 
-    /// Removes from the kernel what the daemon would announce again at its next start. Use it to
-    /// withdraw a route while the daemon is down. It matters only for BIRD; the others forget their
-    /// routes anyway.
+    /// Removes the kernel route that BIRD would otherwise learn and announce at its next start. Use
+    /// this to withdraw a route while BIRD is down. It does nothing for the other daemons, which
+    /// forget their routes when they restart.
     ///
     /// # Errors
     ///
@@ -157,11 +157,12 @@ impl Daemon {
         }
     }
 
-    /// Names are inserted into commands, so each must be a single word.
+    /// Rejects reserved kernel tables, and protocol or route map names that are not a single word.
+    /// Such a name could inject commands into the daemon.
     pub(crate) fn validate(&self) -> Result<(), RouterError> {
         if let Self::Bird(BirdSettings { kernel_table: table @ (0 | 253..=255), .. }) = self {
             let message = format!("kernel table {table} is reserved for the system");
-            return Err(RouterError::Invalid { reason: message });
+            return Err(RouterError::InvalidInput { reason: message });
         }
         let names: Vec<&str> = match self {
             Self::Bird(settings) => settings.protocol_names.iter().map(String::as_str).collect(),
@@ -176,7 +177,7 @@ impl Daemon {
             None => Ok(()),
             Some(name) => {
                 let message = format!("{name:?} is not a valid protocol or route map name");
-                Err(RouterError::Invalid { reason: message })
+                Err(RouterError::InvalidInput { reason: message })
             }
         }
     }

@@ -1,8 +1,9 @@
-//! Why a router does not become a neighbour, and other findings for an operator.
+//! Problems that the speaker reports to the operator: why a router does not become a neighbour, or
+//! why a prefix is not announced.
 //!
-//! OSPF routers silently ignore each other if they disagree about a setting. So every reason to
-//! drop a packet has a finding here, with the values of both sides. A finding is cleared when the
-//! same sender passes the check, or when the same prefix is announced.
+//! OSPF routers silently ignore each other if they disagree about a setting, so each such mismatch
+//! has its own anomaly. An anomaly is cleared when its sender passes the check, or when its prefix
+//! is announced successfully.
 
 use std::fmt;
 use std::mem::discriminant;
@@ -73,8 +74,8 @@ pub enum Anomaly {
     TooManyPrefixes {
         prefix: Ipv4Net,
     },
-    /// Two prefixes have the same first address, which is the id of an external LSA. This one was
-    /// not announced.
+    /// `prefix` was not announced, because it has the same network address as `announced`. An
+    /// external LSA uses that address as its id, so the two LSAs would collide.
     LsaIdConflict {
         prefix: Ipv4Net,
         announced: Ipv4Net,

@@ -68,7 +68,8 @@ pub struct OspfConfig {
     /// routers. It must be the same on the whole link, in whole seconds.
     pub dead_interval: Duration,
     pub method: AnnounceMethod,
-    /// The term with the worst metric; the same at all sites.
+    /// Metrics count down from this term: it gets the highest (worst) metric, and each newer term
+    /// gets a lower one. It must be the same at all sites.
     pub base_term: OspfTerm,
     /// The link's keys. The first signs, and all are accepted. Empty means no authentication.
     pub auth_keys: Vec<Key>,
@@ -100,10 +101,10 @@ impl OspfConfig {
     ///
     /// # Errors
     ///
-    /// Returns `OspfError::Invalid` if the interface or router id is unset, if the area type
+    /// Returns `OspfError::InvalidConfig` if the interface or router id is unset, if the area type
     /// conflicts with the area or the method, or if the step or an interval is out of range.
     pub fn validate(&self) -> Result<(), OspfError> {
-        let invalid = |reason: &str| Err(OspfError::Invalid { reason: reason.into() });
+        let invalid = |reason: &str| Err(OspfError::InvalidConfig { reason: reason.into() });
         if self.interface.is_empty() {
             return invalid("no interface is named");
         }

@@ -10,14 +10,15 @@
 //! not desired, instance in the area      ─ intervals elapsed ─► flush (reflood at MaxAge)
 //! flushed and acknowledged by all        ─► deleted; only the sequence number is kept
 //! ```
-//! We may receive an instance with our id that we do not know (RFC 2328 section 13.4). It is left
-//! from an earlier run, or comes from another router with our id. It is recorded as foreign,
-//! which never equals the desired content. So the same rule replaces or flushes it.
+//! The speaker may receive an unknown instance that carries its own router id (RFC 2328 section
+//! 13.4). Such an instance is left from an earlier run, or comes from another router with the same
+//! id. The database *adopts* it: it stores the instance and marks it as foreign. A foreign instance
+//! always counts as different from the desired content, so the rules above replace or flush it.
 //!
 //! After a restart, the speaker does not know its earlier sequence numbers. Routers remember them
 //! for a while, even after a flush (FRR for a minute). They would reject the initial number, and
 //! distant routers would get the LSA seconds late. So the speaker derives its first number from its
-//! start time. If the clock was set back, the rule above still applies.
+//! start time. If the clock was set back, the old instance is adopted and then replaced.
 //!
 //! Invariant: within one run, a sequence number is never used for two different contents.
 
@@ -57,11 +58,13 @@ pub(crate) enum ReceiveAction {
 struct Entry {
     desired: Option<LsaContent>,
     instance: Option<LsaInstance>,
-    /// Covers both originated and received instances.
+    /// The highest sequence number so far, whether this speaker originated the instance or received
+    /// it from a neighbour.
     highest_sequence: Option<i32>,
     originated_at: Option<Instant>,
     flooded_at: Option<Instant>,
-    /// How often a newer instance has replaced one that we made in this run.
+    /// How often a neighbour has sent an instance that is newer than the one originated in this
+    /// run. Repeated conflicts mean that another router uses our router id.
     conflict_count: u32,
 }
 
@@ -102,8 +105,9 @@ pub(crate) struct Database {
 }
 
 impl Database {
-    /// `epoch` is in seconds, and must be greater than in any earlier run. LSAs change less than
-    /// once a second, so no earlier run has reached this sequence number.
+    /// `epoch` is the start time in seconds, and must be greater than in any earlier run. It is
+    /// added to the initial sequence number. An LSA changes less than once a second, so no earlier
+    /// run can have reached the resulting number.
     pub(crate) fn new(min_ls_interval: Duration, epoch: u32) -> Self {
         let initial_sequence =
             INITIAL_SEQUENCE.saturating_add_unsigned(epoch).min(MAX_SEQUENCE - 1);
@@ -125,8 +129,8 @@ impl Database {
         self.entries.values_mut().for_each(|entry| entry.desired = None);
     }
 
-    /// Returns `true` if an LSA of an earlier run can be adopted. Entries that only remember a
-    /// sequence number are evicted for it. Desired LSAs are not subject to the limit.
+    /// Returns `true` if the database has room to store a received LSA under `key`. A full database
+    /// first evicts the entries that only remember a sequence number.
     fn try_make_room_for(&mut self, key: &LsaKey) -> bool {
         if !self.entries.contains_key(key) && self.entries.len() >= MAX_ADOPTED_LSAS {
             self.entries.retain(|_, entry| entry.desired.is_some() || entry.instance.is_some());
@@ -167,7 +171,8 @@ impl Database {
         retransmissions
     }
 
-    /// The time of the next due action. Changes wait until a neighbour can flood them.
+    /// Returns the time of the next retransmission, origination or flush. Originations and flushes
+    /// count only if `attached` is set, because otherwise no neighbour would flood them.
     pub(crate) fn next_deadline(&self, attached: bool) -> Option<Instant> {
         let next = |entry: &Entry| {
             let next = entry.next_step(self.min_ls_interval).filter(|_| attached);
@@ -187,15 +192,16 @@ impl Database {
         }
     }
 
-    /// Only these neighbours still owe acknowledgements. The others are gone or have restarted.
+    /// Stops waiting for acknowledgements from routers that are not in `neighbours`, because those
+    /// routers are gone or have restarted.
     pub(crate) fn retain_neighbours(&mut self, neighbours: &BTreeSet<Ipv4Addr>) {
         for instance in self.instances_mut() {
             instance.awaiting_ack_from.retain(|neighbour| neighbours.contains(neighbour));
         }
     }
 
-    /// Deletes flushed LSAs that all neighbours have acknowledged (section 14), unless a database
-    /// exchange is still running.
+    /// Deletes flushed LSAs that all neighbours have acknowledged (RFC 2328 section 14), unless a
+    /// database exchange is still running.
     pub(crate) fn remove_flushed(&mut self, exchange_in_progress: bool) {
         if exchange_in_progress {
             return;
@@ -290,8 +296,9 @@ impl Database {
             }
             Some((Ordering::Greater, instance)) if !instance.is_foreign => {
                 entry.conflict_count += 1;
-                // The first conflict stems from an earlier run, and our instance was never
-                // accepted, so it can be replaced at once. The intervals apply to later conflicts.
+                // The first conflict is assumed to be with an LSA of an earlier run. The routers
+                // then never accepted our instance, so its successor need not wait for the minimum
+                // intervals. Later conflicts do wait.
                 if entry.conflict_count == 1 {
                     (entry.originated_at, entry.flooded_at) = (None, None);
                 }
@@ -322,10 +329,12 @@ impl Database {
 
 impl Entry {
     fn next_step(&self, min_ls_interval: Duration) -> Option<ScheduledStep> {
-        let arrival = self.flooded_at.map(|at| at + MIN_ARRIVAL_GAP);
-        let change = self.originated_at.map(|at| at + min_ls_interval).max(arrival);
-        // After the last sequence number, the LSA is flushed and starts again (section 12.1.6).
-        let renew = if self.highest_sequence == Some(MAX_SEQUENCE) {
+        let earliest_flood = self.flooded_at.map(|at| at + MIN_ARRIVAL_GAP);
+        let earliest_origination =
+            self.originated_at.map(|at| at + min_ls_interval).max(earliest_flood);
+        // An LSA that has reached the last sequence number must be flushed before its numbering can
+        // start again (RFC 2328 section 12.1.6).
+        let renewal_step = if self.highest_sequence == Some(MAX_SEQUENCE) {
             FloodStep::Flush
         } else {
             FloodStep::Originate
@@ -333,18 +342,26 @@ impl Entry {
         match (&self.desired, &self.instance) {
             (None, None) => None,
             (None, Some(instance)) if instance.is_flushed => None,
-            (Some(_), Some(instance)) if instance.is_flushed && renew == FloodStep::Flush => None,
-            (None, Some(_)) => Some(ScheduledStep { step: FloodStep::Flush, not_before: arrival }),
+            (Some(_), Some(instance))
+                if instance.is_flushed && renewal_step == FloodStep::Flush =>
+            {
+                None
+            }
+            (None, Some(_)) => {
+                Some(ScheduledStep { step: FloodStep::Flush, not_before: earliest_flood })
+            }
             (Some(_), None) => {
-                Some(ScheduledStep { step: FloodStep::Originate, not_before: change })
+                Some(ScheduledStep { step: FloodStep::Originate, not_before: earliest_origination })
             }
             (Some(desired), Some(instance)) if instance.advertises(desired) => {
                 Some(ScheduledStep {
-                    step: renew,
+                    step: renewal_step,
                     not_before: Some(instance.installed_at + LS_REFRESH_TIME),
                 })
             }
-            (Some(_), Some(_)) => Some(ScheduledStep { step: renew, not_before: change }),
+            (Some(_), Some(_)) => {
+                Some(ScheduledStep { step: renewal_step, not_before: earliest_origination })
+            }
         }
     }
 

@@ -118,7 +118,8 @@ impl SpeakerHandle {
         self.send_command(Command::Announce { prefix, term, metric })
     }
 
-    /// Safety does not depend on a withdrawal, because a newer term overrules the route.
+    /// Queues the withdrawal of `prefix` and returns at once. A late withdrawal is safe, because
+    /// routers prefer the next holder's route, which has a newer term.
     ///
     /// # Errors
     ///
@@ -246,7 +247,7 @@ impl Driver {
         self.speaker.step(Instant::now(), Input::LinkDown);
     }
 
-    /// Also publishes the resulting status.
+    /// Sends the speaker's pending packets, logs its events, and then publishes its status.
     fn apply_effects(&mut self) {
         let interface = self.config.interface.clone();
         let mut last_lost = None;

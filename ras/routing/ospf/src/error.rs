@@ -1,10 +1,10 @@
-//! The errors of this crate.
+//! Errors from configuring, starting or commanding an OSPF speaker.
 
 use ipnet::Ipv4Net;
 
 use crate::metric::OspfTerm;
 
-/// Errors of this crate. Each says what happened, its effect, and the next step.
+/// Each message says what happened, what the effect is, and what the operator should do next.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OspfError {
     #[error(
@@ -20,7 +20,7 @@ pub enum OspfError {
     #[error("{prefix} cannot be announced ({reason}); nothing was sent; correct the prefix")]
     BadPrefix { prefix: Ipv4Net, reason: &'static str },
     #[error("{reason}; the speaker was not started; correct the configuration")]
-    Invalid { reason: String },
+    InvalidConfig { reason: String },
     #[error(
         "OSPF needs a raw socket and this process may not open one; the speaker was not started; \
          give it CAP_NET_RAW (systemd: AmbientCapabilities=CAP_NET_RAW)"

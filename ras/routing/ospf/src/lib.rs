@@ -1,18 +1,18 @@
 //! OSPF switch-over: the holder of a ticket announces the service's route, and the newest term
 //! wins.
 //!
-//! A host of the site joins its area, but never carries transit traffic. It has priority 0, so it
-//! never becomes the designated router. It sets the H-bit (RFC 8770) and the highest link costs, so
-//! no path leads through it.
+//! The speaker makes a host of the site join an OSPF area without ever carrying transit traffic. It
+//! has priority 0, so it never becomes the designated router. It sets the H-bit (RFC 8770) and the
+//! highest link costs, so no path leads through the host.
 //!
-//! It announces the service's prefixes as external routes, with a metric made from the ticket's
-//! term ([`metric`]). A newer term is always the better route. So the routers themselves overrule
-//! the stale route of a site that is cut off and cannot withdraw it.
+//! The speaker announces the service's prefixes as external routes, with a metric made from the
+//! ticket's term ([`metric`]). A newer term is always the better route. So the routers themselves
+//! overrule the stale route of a site that is cut off and cannot withdraw it.
 //!
-//! It stores only its own LSAs, including those that an earlier run left behind. It acknowledges
-//! the LSAs of others and discards them. That is safe for a router that has one link, floods
-//! nothing and computes no routes. It also means that nobody can fill its memory. It takes no part
-//! in graceful restart (RFC 3623), in either role, because that would keep a dead site's route
+//! The speaker stores only its own LSAs, including those that an earlier run left behind. It
+//! acknowledges the LSAs of others and discards them. That is safe for a router that has one link,
+//! floods nothing and computes no routes, and it keeps memory use bounded. The speaker takes no
+//! part in graceful restart (RFC 3623), in either role, because that would keep a dead site's route
 //! alive.
 //!
 //! RFC 8770 wants a host to announce external routes only with the worst metric, to avoid transit

@@ -19,9 +19,9 @@ pub const MIN_LS_INTERVAL: Duration = Duration::from_secs(5);
 /// within `MinLSArrival` (one second) of the last. The extra tenth allows for their clocks.
 pub const MIN_ARRIVAL_GAP: Duration = Duration::from_millis(1_100);
 
-/// An LSA is sent a second time after this long. Routers delay acknowledgements to batch them (FRR
-/// for 1 s, BIRD for up to 2.5 s), but answer a repeated LSA at once. So one extra packet gets us
-/// an early confirmation, and a lost packet does not delay a move.
+/// An unacknowledged LSA is sent a second time after this long. Routers delay acknowledgements to
+/// batch them (FRR for 1 s, BIRD for up to 2.5 s), but answer a repeated LSA at once. So one extra
+/// packet gets us an early confirmation, and a lost packet hardly delays a move.
 pub const FIRST_RETRANSMIT_DELAY: Duration = Duration::from_millis(100);
 
 /// Shorter than the 5 s that RFC 2328 suggests, because a route is delayed by this long if a router
@@ -37,8 +37,9 @@ pub const MAX_AGE: u16 = 3_600;
 /// A router-LSA with this many stub links still fits one packet. A ticket has only a few prefixes.
 pub const MAX_PREFIXES: usize = 100;
 
-/// No LSA of an earlier run is adopted once the database has this many. That is room for the wanted
-/// ones, and as many again.
+/// The speaker stores (adopts) LSAs that an earlier run left in the area, in order to replace or
+/// flush them. It adopts no more once its database has this many entries. The value leaves room for
+/// `MAX_PREFIXES` current LSAs and as many old ones.
 pub const MAX_ADOPTED_LSAS: usize = 256;
 
 /// The longest LSA of an earlier run that we adopt in order to flush it, in octets. Ours are

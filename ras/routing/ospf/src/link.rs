@@ -133,7 +133,8 @@ impl OspfSocket {
     }
 }
 
-/// The kernel reports an unreachable neighbour on the socket. We leave that to the dead timer.
+/// The kernel reports an unreachable neighbour as an error on the socket. Callers ignore that
+/// error, because the link still works and the dead timer removes the neighbour.
 fn is_neighbour_unreachable(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::HostUnreachable | io::ErrorKind::ConnectionRefused)
 }

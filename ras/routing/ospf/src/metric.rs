@@ -26,7 +26,8 @@ impl Metric {
 /// The mapping from terms to metrics. All sites of a ticket must use the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MetricScale {
-    /// The term with the worst metric.
+    /// The oldest term that can be announced. It gets the metric `worst`, and newer terms get lower
+    /// metrics.
     pub base: OspfTerm,
     pub worst: Metric,
     /// The decrease of the metric per term.
@@ -59,8 +60,9 @@ impl MetricScale {
 
 /// Returns the number of metric steps between `base` and `term`.
 ///
-/// A term's upper 16 bits count the cluster's generations, and each generation skips 2^24 in the
-/// lower bits. No metric has room for such a jump, so it counts as 1/1,024 of `max_offset`.
+/// A term's upper 16 bits are the cluster's generation, and each new generation also adds 2^24 to
+/// the lower bits. No metric has room for a jump of that size, so each generation counts as only
+/// `max_offset` / 1,024 steps.
 fn term_offset(base: OspfTerm, term: OspfTerm, max_offset: u32) -> Option<u64> {
     let generations = (term.0 >> 48).checked_sub(base.0 >> 48)?;
     let generation_jumps = generations * ((1 << 48) + (1 << 24));

@@ -17,8 +17,8 @@ const LOCAL_ID: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 5);
 const LOCAL_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 5);
 const AREA: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
 
-/// Covers the speaker's state and the packet being decoded. Scripts generate at most 88 distinct
-/// LSAs of 40 octets, and five neighbours.
+/// The limit for the speaker's state plus the packet being decoded. The state stays small, because
+/// a `FuzzScript` makes the speaker store at most 88 LSAs of about 40 octets, and five neighbours.
 const MAX_SPEAKER_HEAP_BYTES: usize = 64 << 10;
 
 fn build_lsa(kind: u8, host: u8, advertiser: Ipv4Addr, sequence: i32) -> Lsa<'static> {
@@ -78,11 +78,12 @@ fn decoders_never_panic_and_decoded_packets_round_trip() {
             let _ = auth::verify(&header, &octets, &[]);
             let _ = auth::verify(&header, &octets, &keys);
             let (body, peak_bytes) = measure_peak_heap(|| Body::decode(&header, &octets));
-            // An LSA's header takes more room in memory than on the wire, and vectors double.
+            // The factor 16 allows for decoded LSAs being larger than their wire format, and for
+            // vectors doubling their capacity.
             assert!(peak_bytes <= 16 * octets.len() + 4_096, "{peak_bytes} for {}", octets.len());
             let Ok(body) = body else { continue };
             if let Body::Update(lsas) = &body {
-                // The result is irrelevant; the check only must not panic.
+                // The result is irrelevant: this only tests that the checksum code does not panic.
                 let _ = lsas.iter().filter(|lsa| lsa.has_valid_checksum()).count();
             }
             let reencoded = body.encode(header.router_id, header.area, &[], 0);
@@ -95,7 +96,7 @@ fn decoders_never_panic_and_decoded_packets_round_trip() {
 /// later protocol states.
 struct FuzzScript<'a> {
     remaining: &'a [u8],
-    /// The sequence number and the flags that the speaker sent.
+    /// The sequence number and the flags of the speaker's most recent database description.
     last_description: (u32, u8),
     sent_lsa_headers: Vec<LsaHeader>,
 }
@@ -216,12 +217,13 @@ fn arbitrary_packets_cause_no_panic_memory_growth_or_busy_loop() {
         }
         let prefix = Ipv4Net::from(Ipv4Addr::new(192, 0, 2, 3));
         let link = LinkInfo { address: Ipv4Net::new(LOCAL_ADDRESS, 24).unwrap(), mtu: 1_500 };
-        let play = || {
+        let run_script = || {
             let mut speaker = Speaker::new(config.clone(), now, 1).unwrap();
             speaker.step(now, Input::LinkUp(link));
             establish_adjacency(&mut speaker, now);
             while !script.remaining.is_empty() {
-                // Routers with lower and higher ids than ours, each at its own address.
+                // Pick one of five senders, whose router ids are below, equal to or above ours
+                // (host 5).
                 let host = 3 + script.next_byte() % 5;
                 let [id, from] = [[10, 0, 0, host], [198, 51, 100, host]].map(Ipv4Addr::from);
                 match script.next_byte() {
@@ -252,7 +254,7 @@ fn arbitrary_packets_cause_no_panic_memory_growth_or_busy_loop() {
                 script.drain_and_check_effects(&mut speaker);
             }
         };
-        let ((), peak_bytes) = measure_peak_heap(play);
+        let ((), peak_bytes) = measure_peak_heap(run_script);
         assert!(peak_bytes < MAX_SPEAKER_HEAP_BYTES, "{peak_bytes} bytes");
     });
 }

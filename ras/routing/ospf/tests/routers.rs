@@ -1,5 +1,5 @@
 //! Speakers against real routers, FRR and BIRD 2: a router and two sites, each in a network
-//! namespace of its own, joined by cables or by a shared link.
+//! namespace of its own, joined by point-to-point links or by a shared link.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -146,7 +146,8 @@ fn restarted_speaker_replaces_or_flushes_old_lsas() {
     site.wait_for_status(&earlier, |status| service_flood_state(status) == Some(ACKNOWLEDGED));
     earlier.kill();
 
-    // The routers' dead interval is not over: the old LSAs are all there.
+    // The router's dead interval has not expired yet, so it still has all LSAs of the killed
+    // speaker.
     let later = site.start_speaker(site.ospf_config());
     later.announce(service_prefix(10), OspfTerm(1_009)).unwrap();
     let started_at = Instant::now();
@@ -304,8 +305,9 @@ fn bird_accepts_stub_links_in_stub_area_on_broadcast_link() {
         config.area = Ipv4Addr::new(0, 0, 0, 1);
         config.area_kind = area_kind;
         config.method = AnnounceMethod::StubLink { step: 100 };
-        // Each prefix changes the router-LSA that has just been sent. BIRD accepts a new instance
-        // after this gap.
+        // With stub links, announcing a prefix changes the router-LSA, which may only just have
+        // been sent. Use the shortest interval that BIRD accepts, so that the test need not wait 5
+        // s.
         config.min_ls_interval = MIN_ARRIVAL_GAP;
         site.start_speaker(config)
     };

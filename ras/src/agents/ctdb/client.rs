@@ -1,7 +1,8 @@
 //! Socket clients for ctdbd and for the lock service of the site's node.
 //!
-//! The `ctdb` tool would cost a process per request, and the keeper sends many each second. CTDB's
-//! packets are 32-bit words in native byte order. smbd uses the same protocol.
+//! The keeper sends many requests each second, and running the `ctdb` tool would cost a process for
+//! each. So this module speaks ctdbd's socket protocol directly, as smbd does. Its packets consist
+//! of 32-bit words in native byte order.
 
 use std::collections::BTreeMap;
 use std::io;

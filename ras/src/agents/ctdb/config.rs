@@ -67,7 +67,7 @@ fn normalized_key(line: &str) -> String {
 fn upsert_setting(text: &str, section: Option<&str>, setting: &str) -> String {
     let mut lines: Vec<&str> = text.lines().collect();
     let mut found = false;
-    // No two sections of CTDB share the name of one of our keys.
+    // Match the key in any section, because CTDB uses each of the keys that we set in only one.
     for line in lines.iter_mut().filter(|line| normalized_key(line) == normalized_key(setting)) {
         (*line, found) = (setting, true);
     }

@@ -16,7 +16,7 @@ use super::config;
 use super::process_set::ProcessSet;
 use crate::call::{AgentCall, Failure, OcfCode, Result};
 use crate::files;
-use crate::limits::{KEEPER_REQUEST_TIMEOUT, MIN_DEAD_TIME, POLL_INTERVAL};
+use crate::limits::{CTDB_MIN_DEAD_TIME, KEEPER_REQUEST_TIMEOUT, POLL_INTERVAL};
 
 pub(super) fn boottime_now() -> Duration {
     Duration::from_nanos(Deadline::after(Duration::ZERO).0)
@@ -33,7 +33,7 @@ pub(super) fn find_in_path(name: &str) -> Result<PathBuf> {
 }
 
 pub(super) struct CtdbInstance {
-    pub(super) name: LockName,
+    pub(super) lock_name: LockName,
     pub(super) config_dir: PathBuf,
     pub(super) socket: PathBuf,
     pub(super) smb_conf: PathBuf,
@@ -42,7 +42,7 @@ pub(super) struct CtdbInstance {
 
 impl CtdbInstance {
     pub(super) fn process_set(&self) -> Result<ProcessSet> {
-        ProcessSet::for_resource(&self.name.to_string())
+        ProcessSet::for_resource(&self.lock_name.to_string())
     }
 
     pub(super) async fn connect_lock_client(&self) -> Result<LockClient> {
@@ -60,13 +60,15 @@ impl CtdbInstance {
     }
 
     pub(super) async fn query_lock_status(&self) -> Result<LockStatus> {
-        Ok(self.connect_lock_client().await?.query_lock_status(&self.name, None).await?)
+        Ok(self.connect_lock_client().await?.query_lock_status(&self.lock_name, None).await?)
     }
 
-    /// The ring must replace a dead leader well within this time, or its followers end too.
+    /// Returns the configured dead time, or the minimum if none is configured. The minimum is at
+    /// least twice the ring's token timeout, because the ring must free a dead leader's cluster
+    /// lock well within the dead time. Otherwise the other nodes would shut down their daemons too.
     pub(super) async fn effective_dead_time(&self) -> Result<Duration> {
         let ring = (self.query_lock_status().await?.token_timeout * 2).as_millis().div_ceil(1000);
-        let min = Duration::from_secs(ring as u64).max(MIN_DEAD_TIME);
+        let min = Duration::from_secs(ring as u64).max(CTDB_MIN_DEAD_TIME);
         match self.dead_time {
             Some(time) if time < min => Err(Failure::not_configured(format!(
                 "dead_time is less than twice the ring's token timeout; set {min:?} or more"
@@ -77,8 +79,9 @@ impl CtdbInstance {
 
     pub(super) fn write_config(&self, dead_time: Duration) -> Result<()> {
         let cluster = [
-            // CTDB requires the same setting on all nodes, but the helper's directory may differ.
-            format!("\tcluster lock = !/usr/bin/env {CTDB_HELPER_NAME} {}", self.name),
+            // `env` finds the helper in `PATH`, because CTDB requires the same setting on all
+            // nodes, while the helper's directory may differ between them.
+            format!("\tcluster lock = !/usr/bin/env {CTDB_HELPER_NAME} {}", self.lock_name),
             format!("\tleader timeout = {}", dead_time.as_secs() + 1),
         ];
         config::update_settings(&self.config_dir.join("ctdb.conf"), Some("[cluster]"), &cluster)?;
@@ -94,15 +97,17 @@ impl CtdbInstance {
         config::read_public_addresses(&self.config_dir)
     }
 
-    /// Holds a file lock meanwhile, because setting up the gate takes several steps.
-    pub(super) async fn connect_gate(&self, call: &AgentCall) -> Result<Gate> {
+    /// Installs the gate under a file lock, because the installation takes several steps that must
+    /// not interleave with those of another agent.
+    pub(super) async fn install_gate(&self, call: &AgentCall) -> Result<Gate> {
         let path = call.state_dir.join("tierce-gate.lock");
         let lock = files::wait_for_lock(&path, Instant::now() + KEEPER_REQUEST_TIMEOUT).await?;
         let _lock = lock.ok_or_else(|| Failure::generic("another process holds the gate lock"))?;
         Ok(Gate::install_with_intents(IntentStore::new(&call.state_dir))?)
     }
 
-    /// Also appends the new addresses to `pool`, and records them on disk for the stop action.
+    /// Puts each address in `new` behind the gate, and appends it to `pool`. The pool is saved in a
+    /// state file, so that the stop action knows which addresses to remove.
     pub(super) fn protect_addresses(
         call: &AgentCall,
         gate: &mut Gate,
@@ -120,8 +125,9 @@ impl CtdbInstance {
         Ok(())
     }
 
-    /// Kills all processes, and removes the recorded addresses and those in `pool`. Repeats until
-    /// none is left or `deadline` passes.
+    /// Kills this instance's processes, and removes from the interfaces the addresses in `pool` and
+    /// in the `pool` state file. Repeats until nothing is left, and fails if `deadline` passes
+    /// first.
     pub(super) async fn kill_and_clean_up(
         &self,
         call: &AgentCall,

@@ -43,7 +43,7 @@ async fn supervise_daemons(instance: &CtdbInstance, call: &AgentCall) -> Result<
     instance.process_set()?.mark_current_process()?;
     let dead_time = instance.effective_dead_time().await?;
     let mut pool = Vec::new();
-    let mut gate = instance.connect_gate(call).await?;
+    let mut gate = instance.install_gate(call).await?;
     CtdbInstance::protect_addresses(call, &mut gate, &mut pool, instance.read_public_addresses()?)?;
     instance.write_config(dead_time)?;
     if instance.query_lock_status().await?.holder.is_some() {
@@ -58,9 +58,9 @@ async fn supervise_daemons(instance: &CtdbInstance, call: &AgentCall) -> Result<
         local_pnn,
         watchdog,
         public_addresses: RefCell::default(),
-        fuse: RefCell::new(DeadManSwitch::new()?),
+        dead_man_switch: RefCell::new(DeadManSwitch::new()?),
     };
-    keeper.fuse.borrow_mut().add_process_group(pid)?;
+    keeper.dead_man_switch.borrow_mut().add_process_group(pid)?;
     let mut lock_client = instance.connect_lock_client().await?;
     let result = tokio::select! {
         result = keeper.monitor_lock_status(&mut lock_client) => result,
@@ -69,7 +69,8 @@ async fn supervise_daemons(instance: &CtdbInstance, call: &AgentCall) -> Result<
         result = keeper.run_smbd() => result,
         result = keeper.run_gate_renewals(call, &mut gate, &mut pool) => result,
     };
-    // The gate shuts before the fuse is dropped: other nodes take over as soon as ctdbd ends.
+    // Shut the gate before `keeper` is dropped. Dropping its dead man's switch kills ctdbd, and
+    // other nodes take the addresses over as soon as ctdbd ends.
     let _ = pool.iter().try_for_each(|address| gate.shut(*address));
     result
 }
@@ -110,8 +111,8 @@ struct CtdbKeeper<'a> {
     watchdog: RefCell<Watchdog>,
     /// The public addresses that ctdbd has last listed.
     public_addresses: RefCell<Vec<IpAddr>>,
-    /// Kills ctdbd and smbd if the keeper cannot.
-    fuse: RefCell<DeadManSwitch>,
+    /// Makes the kernel kill ctdbd and smbd if the keeper hangs or dies.
+    dead_man_switch: RefCell<DeadManSwitch>,
 }
 
 impl CtdbKeeper<'_> {
@@ -130,7 +131,7 @@ impl CtdbKeeper<'_> {
         loop {
             let sent_at = boottime_now();
             let lock_status =
-                lock_client.query_lock_status(&self.instance.name, Some(self.local_pnn)).await;
+                lock_client.query_lock_status(&self.instance.lock_name, Some(self.local_pnn)).await;
             let lock_status = lock_status.map_err(failure_with_context("the site's node"))?;
             self.update_watchdog(|watchdog| watchdog.handle_lock_status(sent_at, lock_status))?;
             sleep(CTDB_POLL_INTERVAL).await;
@@ -178,8 +179,11 @@ impl CtdbKeeper<'_> {
             };
             tokio::select! {
                 flags = ctdb.query_node_flags(leader_pnn, self.local_pnn) => {
-                    let connected = flags.map_err(failure_with_context("ctdbd"))? & FLAG_DISCONNECTED == 0;
-                    self.update_watchdog(|watchdog| watchdog.handle_leader_response(sent_at, leader, connected))?;
+                    let flags = flags.map_err(failure_with_context("ctdbd"))?;
+                    let connected = flags & FLAG_DISCONNECTED == 0;
+                    self.update_watchdog(|watchdog| {
+                        watchdog.handle_leader_response(sent_at, leader, connected);
+                    })?;
                 }
                 () = replaced => {}
             }
@@ -207,7 +211,8 @@ impl CtdbKeeper<'_> {
             .stdout(Stdio::null())
             .spawn()
             .map_err(failure_with_context("smbd"))?;
-        smbd.id().map_or(Ok(()), |group| self.fuse.borrow_mut().add_process_group(group))?;
+        smbd.id()
+            .map_or(Ok(()), |group| self.dead_man_switch.borrow_mut().add_process_group(group))?;
         Err(failure_with_context("smbd has ended")(smbd.wait().await?))
     }
 
@@ -225,7 +230,7 @@ impl CtdbKeeper<'_> {
             listed.retain(|address| !nodes.contains(address));
             let _ = CtdbInstance::protect_addresses(call, gate, pool, listed);
             let deadline = self.evaluate_gate_deadline()?;
-            self.fuse
+            self.dead_man_switch
                 .borrow_mut()
                 .renew(Deadline::after(self.watchdog.borrow().response_validity()))?;
             match gate.renew_many(pool, Deadline(deadline.as_nanos() as u64)) {

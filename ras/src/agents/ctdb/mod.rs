@@ -14,15 +14,15 @@ use std::time::Duration;
 
 use tierce_gate::Gate;
 use tierce_lock::wire::{CTDB_HELPER_NAME, LockName};
-use tierce_sys::process::Runner;
+use tierce_sys::process::ProgramRunner;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Agent;
 use crate::call::{Action, AgentCall, Failure, Health, OcfCode, Result};
 use crate::files;
 use crate::limits::{
-    CTDB_HEALTH_POLL_INTERVAL, CTDB_POLL_INTERVAL, CTDB_SHUTDOWN_TIMEOUT, MAX_DEAD_TIME,
-    MIN_DEAD_TIME,
+    CTDB_HEALTH_POLL_INTERVAL, CTDB_MAX_DEAD_TIME, CTDB_MIN_DEAD_TIME, CTDB_POLL_INTERVAL,
+    CTDB_SHUTDOWN_TIMEOUT,
 };
 use crate::metadata::{AgentMetadata, Parameter, action_spec, monitor_spec};
 use crate::process::spawn_background_action;
@@ -73,7 +73,8 @@ node. It does the same when ctdbd hangs, when the node is cut off, and when the 
     ],
 };
 
-/// The flags with which a node stays in CTDB, but gets no address.
+/// CTDB's node flags, with their names, under which a node remains a cluster member but is assigned
+/// no public address.
 const NO_ADDRESS_FLAGS: [(u32, &str); 4] =
     [(0x20, "STOPPED"), (8, "BANNED"), (4, "DISABLED"), (FLAG_UNHEALTHY, "UNHEALTHY")];
 const FLAG_UNHEALTHY: u32 = 2;
@@ -95,15 +96,16 @@ impl Agent for CtdbAgent {
         };
         let dead_time = call.duration_param("dead_time")?;
         let is_valid = |value: Duration| {
-            value.subsec_nanos() == 0 && (MIN_DEAD_TIME..=MAX_DEAD_TIME).contains(&value)
+            value.subsec_nanos() == 0 && (CTDB_MIN_DEAD_TIME..=CTDB_MAX_DEAD_TIME).contains(&value)
         };
         if !dead_time.is_none_or(is_valid) {
             return Err(Failure::not_configured(format!(
-                "dead_time takes whole seconds from {MIN_DEAD_TIME:?} to {MAX_DEAD_TIME:?}"
+                "dead_time takes whole seconds from {CTDB_MIN_DEAD_TIME:?} to \
+                 {CTDB_MAX_DEAD_TIME:?}"
             )));
         }
         Ok(Self(CtdbInstance {
-            name: LockName::try_from(call.resource_name.clone())
+            lock_name: LockName::try_from(call.resource_name.clone())
                 .map_err(|e| Failure::not_configured(e.to_string()))?,
             config_dir: path("config_dir")?,
             socket: path("socket")?,
@@ -130,7 +132,8 @@ impl Agent for CtdbAgent {
                 sleep(CTDB_POLL_INTERVAL).await;
             }
         }
-        // Every node is unhealthy until CTDB has checked it once.
+        // Wait for `Running` instead of accepting `Degraded` at once, because CTDB flags every new
+        // node as unhealthy until its first check.
         self.wait_for_health(call, |health| *health == Health::Running)
             .await
             .map(|_| Health::Running)
@@ -183,12 +186,12 @@ impl Agent for CtdbAgent {
         if !self.0.smb_conf.is_file() {
             return refuse(format!("{} is missing; set smb_conf", self.0.smb_conf.display()));
         }
-        // Without CTDB, each smbd would give out locks on the shared files by itself.
-        // Only an explicit "No" is an error, because a clustered registry cannot be read before
-        // ctdbd runs.
+        // Check that clustering is on, because each smbd would otherwise grant locks on the shared
+        // files without asking the others. Only an explicit "No" is an error: testparm may give no
+        // answer if the configuration is in the clustered registry, which needs a running ctdbd.
         let mut testparm = Command::new("testparm");
         testparm.args(["-s", "-l", "--parameter-name=clustering"]).arg(&self.0.smb_conf);
-        if Runner::foreground(Duration::MAX).output(&mut testparm).await?.stdout.trim_ascii()
+        if ProgramRunner::foreground(Duration::MAX).output(&mut testparm).await?.stdout.trim_ascii()
             == b"No"
         {
             let file = self.0.smb_conf.display();
@@ -229,7 +232,7 @@ impl CtdbAgent {
     async fn ping_smbd(&self) -> Result<bool> {
         let mut ping = Command::new("smbcontrol");
         ping.arg("--configfile").arg(&self.0.smb_conf).args(["--timeout=2", "smbd", "ping"]);
-        Ok(Runner::foreground(Duration::MAX).output(&mut ping).await?.status.success())
+        Ok(ProgramRunner::foreground(Duration::MAX).output(&mut ping).await?.status.success())
     }
 
     /// Requests a graceful shutdown, and waits for at most half of the ticket's or the action's
@@ -237,7 +240,8 @@ impl CtdbAgent {
     async fn shut_down_ctdbd(&self, call: &AgentCall) {
         let Ok(mut ctdb) = CtdbClient::connect(&self.0.socket).await else { return };
         let remaining = match timeout(CTDB_POLL_INTERVAL, self.0.query_lock_status()).await {
-            // Nothing else ends a ctdbd that somebody has started by hand.
+            // Without a `pool` state file, this agent did not start ctdbd and cannot kill it
+            // afterwards. So the ticket's deadline must not cut the graceful shutdown short.
             _ if !call.state_file("pool").exists() => Duration::MAX,
             Ok(Ok(lock_status)) => {
                 lock_status.ticket_deadline.unwrap_or(Duration::MAX).saturating_sub(boottime_now())
@@ -255,7 +259,9 @@ impl CtdbAgent {
         let _ = timeout(grace_period, shutdown).await;
     }
 
-    /// Tolerates transient elections and recoveries. At the deadline, returns the last result.
+    /// Polls until the health satisfies `predicate`, ignoring failed checks, which are normal
+    /// during an election or recovery. Returns the last result at the action's deadline, and fails
+    /// at once if the keeper has exited.
     async fn wait_for_health(
         &self,
         call: &AgentCall,
@@ -296,8 +302,8 @@ impl CtdbAgent {
             if ctdb.call_local_control(ControlOpcode::GetRunState).await? <= RUNSTATE_STARTUP {
                 return fail("CTDB has not finished its start");
             }
-            // Failing lets another site take over. Without a ticket there is none, so let CTDB keep
-            // trying.
+            // If no node is healthy, fail so that another site can take over. A resource without a
+            // ticket has no other site, so in that case let CTDB keep trying.
             if flags == FLAG_UNHEALTHY
                 && lock_status.ticket_deadline.is_some()
                 && ctdb.query_node_map(CURRENT_NODE).await?.values().all(|flags| *flags != 0)

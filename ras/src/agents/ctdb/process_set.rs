@@ -1,7 +1,8 @@
 //! Finds the processes of one CTDB, and no others.
 //!
-//! Names do not tell two CTDBs apart, and smbd overwrites its environment. So the keeper puts a
-//! number in its soft `RLIMIT_RSS`. Its descendants inherit that limit, and Linux ignores it.
+//! Process names cannot tell two CTDB instances apart, and neither can an environment variable,
+//! because smbd overwrites its environment. So the keeper marks itself with a number in its soft
+//! `RLIMIT_RSS`. Its descendants inherit that limit, and Linux does not enforce it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,12 +16,15 @@ use crate::call::{Failure, Result};
 /// The processes of one resource in this network namespace.
 pub(super) struct ProcessSet {
     rlimit_mark: u64,
-    /// The process groups with a marked member. `pam_limits` can take the mark from the others.
+    /// The process groups in which a marked process was seen. All their members count, because
+    /// `pam_limits` can reset a process's `RLIMIT_RSS` and so erase its mark.
     process_groups: BTreeSet<i32>,
 }
 
 impl ProcessSet {
-    /// The mark is a hash (FNV-1a) that must stay the same, because daemons outlive an upgrade.
+    /// Derives the mark from an FNV-1a hash of the resource name and the network namespace. The
+    /// hash function must never change, because an upgraded agent has to find daemons that the old
+    /// one started.
     pub(super) fn for_resource(resource: &str) -> Result<Self> {
         let name = format!("{resource} {}", fs::read_link("/proc/self/ns/net")?.display());
         let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {

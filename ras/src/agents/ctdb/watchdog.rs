@@ -1,6 +1,6 @@
 //! Decides until when a node may answer clients, and when its daemons must end. It does no I/O.
 //!
-//! docs/ctdb.md has the argument for these times.
+//! docs/ctdb.md explains why the deadlines computed here are safe.
 
 use std::time::Duration;
 
@@ -50,8 +50,8 @@ impl Watchdog {
         }
     }
 
-    /// Shorter than `dead_time`, so that the gate shuts before CTDB reassigns this node's
-    /// addresses.
+    /// How long one response counts as proof that its sender works. It is shorter than `dead_time`,
+    /// so that the gate shuts before CTDB reassigns this node's addresses.
     pub(super) fn response_validity(&self) -> Duration {
         self.dead_time * 3 / 4
     }
@@ -89,20 +89,24 @@ impl Watchdog {
         if Some(leader) != self.lock_holder() {
             return;
         }
-        // A recovery without this node forgets its open files, so its sessions must not go on.
+        // Once the leader has listed this node as disconnected, ignore its later confirmations.
+        // CTDB may have recovered without this node and forgotten its open files, so its SMB
+        // sessions must end.
         self.is_dropped_by_leader |= !connected && self.leader_confirmed_at.is_some();
         if connected && !self.is_dropped_by_leader {
             self.leader_confirmed_at = Some(sent_at);
         }
     }
 
-    /// True once each time that the lock becomes free.
+    /// Returns `true` once after each release of the cluster lock. The caller then triggers an
+    /// election.
     pub(super) fn poll_election(&mut self) -> bool {
         std::mem::take(&mut self.is_election_due)
     }
 
-    /// Returns the time until which the gate may stay open. Also call this before each input,
-    /// because a fresh response would hide an earlier timeout.
+    /// Returns the time until which the gate may stay open, or the reason to shut the daemons down.
+    /// Call this before each `handle_*` method too, because recording a fresh response would hide a
+    /// timeout that has already occurred.
     pub(super) fn evaluate_gate_deadline(&self, now: Duration) -> Result<Duration, ShutdownReason> {
         if now >= self.ctdbd_responded_at + self.response_validity() {
             return Err(ShutdownReason::CtdbdUnresponsive);

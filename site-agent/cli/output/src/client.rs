@@ -1,8 +1,8 @@
 //! Sends one request to a daemon over its control socket.
 //!
-//! A command must not claim more than it knows. Only a final `CommandSuccess` means success. If the
-//! connection breaks after a change was requested, the outcome is unknown, which has its own exit
-//! code. A wait that runs out is a timeout.
+//! A command must not claim more than it knows. A change has succeeded only if the daemon sends a
+//! final `CommandSuccess`. If the connection breaks or times out after a change was requested, the
+//! outcome is reported as unknown, which has its own exit code.
 //!
 //! Connecting, the daemon's silence and the whole request each have a time limit.
 
@@ -69,7 +69,8 @@ impl Client {
         self.call(call, RequestKind::Query, self.idle_timeout)
     }
 
-    /// With `linearizable`, the status is at least as recent as the ledger.
+    /// Fetches the daemon's status. With `linearizable`, it reflects every decision that the ledger
+    /// had committed before this call.
     ///
     /// # Errors
     ///
@@ -100,8 +101,8 @@ impl Client {
         Ok(status)
     }
 
-    /// Blocks until the change is complete. `wait` is how long the request tells the daemon to
-    /// wait.
+    /// Requests a change, and blocks until it is complete. `wait` must be the waiting time that
+    /// `request` grants the daemon. The client gives up `CHANGE_TIMEOUT` after that.
     ///
     /// # Errors
     ///
@@ -250,7 +251,8 @@ fn connect(path: &Path, timeout: Duration) -> Result<blocking::Client, Failure> 
     })
 }
 
-/// Shows progress on stderr. A terminal's line is rewritten in place; other output is deduplicated.
+/// Shows progress on stderr. On a terminal, one line is rewritten in place. Otherwise each message
+/// gets a line, and repetitions are suppressed.
 struct ProgressLine {
     is_terminal: bool,
     is_visible: bool,

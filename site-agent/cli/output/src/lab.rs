@@ -14,9 +14,9 @@ use tierce_ticket::timing::Profile;
 use crate::args::{ValueError, parse_duration};
 use crate::lab_run::DataStore;
 
-/// By default a phase may exceed its prediction by this much, because the lab's processes compete
-/// for one machine with other workloads.
-pub const DEFAULT_ALLOWANCE_MS: u64 = 500;
+/// By default a phase's outage may exceed its predicted maximum by this much, because the lab's
+/// processes compete with other workloads for one machine.
+pub const DEFAULT_ALLOWED_OVERRUN_MS: u64 = 500;
 
 const DEMO_HELP: &str = "\
 The demo runs two sites of one machine each and an arbitrator, as real processes on loopback. It
@@ -61,7 +61,7 @@ pub struct DemoArgs {
     pub json: bool,
     /// How many milliseconds longer than predicted a phase may take. With --data postgresql, the
     /// default is 2000.
-    #[arg(long, value_name = "MS", default_value_t = DEFAULT_ALLOWANCE_MS)]
+    #[arg(long, value_name = "MS", default_value_t = DEFAULT_ALLOWED_OVERRUN_MS)]
     #[arg(default_value_if("data", "postgresql", "2000"))]
     pub allowance: u64,
 }
@@ -205,7 +205,7 @@ pub struct DrillArgs {
     #[arg(long, value_name = "DIR")]
     pub report: Option<PathBuf>,
     /// How many milliseconds longer than predicted a phase may take.
-    #[arg(long, value_name = "MS", default_value_t = DEFAULT_ALLOWANCE_MS)]
+    #[arg(long, value_name = "MS", default_value_t = DEFAULT_ALLOWED_OVERRUN_MS)]
     pub allowance: u64,
 }
 

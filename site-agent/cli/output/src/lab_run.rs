@@ -1,4 +1,5 @@
-//! The steps of a run in the lab: all faults for the demo, or the chosen ones for a drill.
+//! Describes a run of the local test cluster for `tierce demo` or a lab drill: the faults to
+//! inject, and the options.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -73,7 +74,7 @@ pub struct LabRunSpec {
     pub keep_dir: bool,
     /// Serves the page of `tierce web` during the run.
     pub serve_web: bool,
-    /// A phase may exceed its predicted duration by this much.
+    /// A phase still passes if its outage exceeds the predicted maximum by at most this much.
     pub allowance_ms: u64,
     pub progress_output: TimelineOutput,
     /// The pass criteria from the drill file.
@@ -91,8 +92,9 @@ impl LabRunSpec {
         1 + self.faults.iter().map(|f| f.phase_count()).sum::<usize>()
     }
 
-    /// Returns the command line that reproduces this run. The demo is invoked through `lab`, the
-    /// path of `tierce-lab`, because the README's first command does not build `tierce`.
+    /// Returns the command line that reproduces this run. For the demo it starts with `lab`, the
+    /// path of the `tierce-lab` binary, because a user who follows the README may not have built
+    /// `tierce` yet.
     pub fn rerun_command(&self, lab: &str) -> String {
         let (profile, seed) = (self.profile, self.seed);
         if !self.is_drill {

@@ -7,13 +7,13 @@
 //! |---|---|
 //! | `args` | the options that every command has |
 //! | `lab` | the arguments of `tierce demo` and `tierce lab` |
-//! | `program` | the steps of a demo or of a drill's lab |
+//! | `lab_run` | the steps of a demo or of a drill's lab |
 //! | `client` | one request to a daemon, with every wait bounded |
 //! | `evidence` | evaluation and reports of demos and drills |
 //! | `failure`, `codes` | errors and exit codes |
 //! | `out`, `table`, `format`, `yaml` | output formatting |
 //! | `html` | the frame, the style sheet and the timeline of all web pages |
-//! | `limits` | every bound |
+//! | `limits` | timeouts and progress intervals |
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 

@@ -172,7 +172,8 @@ mod tests {
 
     use super::*;
 
-    /// Ansible reads YAML 1.1, in which many bare words are not strings.
+    /// Ansible reads the output with PyYAML. That follows YAML 1.1, in which unquoted words such as
+    /// `no` or `1:30` are not strings.
     #[test]
     fn yaml_stream_round_trips_through_pyyaml() {
         if !has_programs(&["/usr/lib/python3/dist-packages/yaml"]) {

@@ -40,12 +40,14 @@ impl Tone {
     }
 
     pub fn from_ticket_state(state: TicketState) -> Self {
-        use TicketState as S;
         match state {
-            S::Held => Tone::Good,
-            S::Free | S::Hold | S::Handover | S::Stopping => Tone::Plain,
-            S::Suspect => Tone::Warn,
-            S::WaitingProof | S::Blocked | S::Unknown => Tone::Bad,
+            TicketState::Held => Tone::Good,
+            TicketState::Free
+            | TicketState::Hold
+            | TicketState::Handover
+            | TicketState::Stopping => Tone::Plain,
+            TicketState::Suspect => Tone::Warn,
+            TicketState::WaitingProof | TicketState::Blocked | TicketState::Unknown => Tone::Bad,
         }
     }
 

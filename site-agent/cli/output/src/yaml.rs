@@ -1,4 +1,5 @@
-//! Writes a JSON value as YAML. Each string has quotes, so YAML 1.1 and 1.2 read the same data.
+//! Writes a JSON value as YAML. Every string value is quoted, because YAML 1.1 and 1.2 disagree
+//! about which unquoted words are strings.
 
 use std::fmt::Write as _;
 
@@ -9,7 +10,7 @@ pub(crate) fn format_document(value: &Value) -> String {
     format!("---\n{}\n", format_node(value, "\n"))
 }
 
-/// `newline` ends with the indentation of this node.
+/// `newline` separates the node's lines: a line feed followed by the node's indentation.
 fn format_node(value: &Value, newline: &str) -> String {
     let child_newline = format!("{newline}  ");
     let lines: Vec<String> = match value {
@@ -25,7 +26,8 @@ fn format_node(value: &Value, newline: &str) -> String {
                 .collect()
         }
         Value::String(text) => return quote_string(text),
-        // YAML 1.1 reads 1e-7 as a string.
+        // Write `1e-7` as `1.0e-7`, because YAML 1.1 reads an exponent without a decimal point as a
+        // string.
         Value::Number(n) if !n.to_string().contains('.') => {
             return n.to_string().replace('e', ".0e");
         }
@@ -46,7 +48,8 @@ fn format_key(text: &str) -> String {
     if is_plain { text.to_owned() } else { quote_string(text) }
 }
 
-/// A JSON string, with escapes for the characters that YAML forbids or reads as line ends.
+/// Quotes `text` as a JSON string, and also escapes the characters that YAML forbids or treats as
+/// line breaks.
 fn quote_string(text: &str) -> String {
     let mut out = String::new();
     for c in Value::from(text).to_string().chars() {

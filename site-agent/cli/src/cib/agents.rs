@@ -28,8 +28,9 @@ pub(super) fn check_against_agents(doc: &Document) -> Result<AgentReport, AgentQ
     Ok(check_resources(doc, &query_installed_agents(doc)?))
 }
 
-/// Returns the problems and missing agents that `new` has and `old` does not. If the query fails,
-/// nothing is reported, and the check is left to the nodes that have the agents.
+/// Returns the problems and missing resource agents that `new` has and `old` does not. The report
+/// is empty if the installed agents cannot be queried, so any mistake then shows only when a node
+/// runs the resource.
 pub(crate) fn new_agent_problems(old: &Document, new: &Document) -> AgentReport {
     let Ok(installed) = query_installed_agents(new) else { return AgentReport::default() };
     let before = check_resources(old, &installed);

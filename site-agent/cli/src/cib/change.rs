@@ -106,7 +106,8 @@ pub(super) fn run_patch(
     )
 }
 
-/// Replaces a file. It refuses a symbolic link, whose owner could redirect root's write.
+/// Replaces a file atomically. Refuses a symbolic link, because its owner could use it to make root
+/// overwrite another file.
 fn replace_file(path: &Path, text: &str) -> Result<(), Failure> {
     let result = if path.is_symlink() {
         Err(std::io::Error::other("it is a symbolic link, so name its target"))

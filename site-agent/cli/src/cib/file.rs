@@ -18,7 +18,7 @@ const UNSUPPORTED_FORMATS: [(&[u8], &str); 3] = [
 /// The offset of `ustar` in a tar header.
 const TAR_MAGIC_RANGE: std::ops::Range<usize> = 257..262;
 
-/// Detects bzip2 and gzip. Overwriting such a file with plain text would contradict its extension.
+/// True if the file starts with the magic bytes of bzip2 or gzip. False if it cannot be read.
 pub(crate) fn is_compressed(path: &Path) -> bool {
     let mut head = [0; 3];
     let read = std::fs::File::open(path).and_then(|mut file| file.read_exact(&mut head));

@@ -66,7 +66,7 @@ fn escape_dot_string(text: &str) -> String {
 
 impl<'a> DotWriter<'_, 'a> {
     fn write_line(&mut self, line: &str) {
-        // Writing to a String can not fail.
+        // Writing to a String cannot fail.
         let _ = writeln!(self.out, "{line}");
     }
 
@@ -130,12 +130,12 @@ impl<'a> DotWriter<'_, 'a> {
         match spec {
             ConstraintSpec::Order { operands, kind } => {
                 let dotted = if *kind == Some("Optional") { " style=dotted" } else { "" };
-                self.write_pair_edges(operands, &format!("{label}{dotted}"), true);
+                self.write_operand_edges(operands, &format!("{label}{dotted}"), true);
             }
             ConstraintSpec::Colocation { operands, score } => {
                 let is_negative = score.is_some_and(|score| score.starts_with('-'));
                 let colour = if is_negative { " color=red" } else { "" };
-                self.write_pair_edges(
+                self.write_operand_edges(
                     operands,
                     &format!("{label} style=dashed dir=none{colour}"),
                     false,
@@ -148,7 +148,7 @@ impl<'a> DotWriter<'_, 'a> {
                     self.write_line(&format!("  {vertex} [shape=ellipse label={node}];"));
                 }
                 let score = quote_dot_string(score.unwrap_or(""));
-                self.write_subject_edges(
+                self.write_edges_to_vertex(
                     operands,
                     &vertex,
                     &format!("label={score} color=gray constraint=false"),
@@ -161,7 +161,7 @@ impl<'a> DotWriter<'_, 'a> {
                     let (vertex, ticket) = (quote_dot_string(&vertex), quote_dot_string(ticket));
                     self.write_line(&format!("  {vertex} [shape=diamond label={ticket}];"));
                 }
-                self.write_subject_edges(
+                self.write_edges_to_vertex(
                     operands,
                     &vertex,
                     &format!("{label} style=bold dir=back"),
@@ -170,7 +170,12 @@ impl<'a> DotWriter<'_, 'a> {
         }
     }
 
-    fn write_subject_edges(&mut self, operands: &ConstraintTarget<'a>, vertex: &str, style: &str) {
+    fn write_edges_to_vertex(
+        &mut self,
+        operands: &ConstraintTarget<'a>,
+        vertex: &str,
+        style: &str,
+    ) {
         let members: Vec<&'a str> = match operands {
             ConstraintTarget::Single(ResourceRef { id, .. }) => self.leaf_ids(id),
             ConstraintTarget::Pattern(_) => Vec::new(),
@@ -183,7 +188,7 @@ impl<'a> DotWriter<'_, 'a> {
         }
     }
 
-    fn write_pair_edges(&mut self, operands: &Operands<'a>, style: &str, ordered: bool) {
+    fn write_operand_edges(&mut self, operands: &Operands<'a>, style: &str, ordered: bool) {
         match operands {
             Operands::Pair(first, second) => self.connect_resources(first.id, second.id, style),
             Operands::Sets(sets) => self.write_set_edges(sets, style, ordered),

@@ -7,7 +7,7 @@ use tierce_cib::ids::IdIndex;
 use tierce_cib::schema::{Problem, Schema, SchemaError, Severity};
 use tierce_cib::upgrade::{self, UpgradedCib};
 use tierce_cib::verify;
-use tierce_cib::views::resources::{Resource, ResourceKind, top_level_resources as all_resources};
+use tierce_cib::views::resources::{Resource, ResourceKind, top_level_resources};
 use tierce_cib::xml::Element;
 use tierce_remedy::{Tierce, remedy};
 
@@ -169,7 +169,7 @@ fn validation_failure(name: &str, problems: &[Problem]) -> Failure {
 pub(super) fn print_resources(ctx: &CliContext, source: &CibSource) -> Result<Exit, Failure> {
     let (doc, _) = source.load(ctx)?;
     let ids = IdIndex::new(&doc);
-    let all = all_resources(&doc, &ids);
+    let all = top_level_resources(&doc, &ids);
     if ctx.out.is_machine_readable() {
         let all: Vec<Value> = all.iter().map(|resource| resource_to_json(resource, &ids)).collect();
         ctx.out.print_serialized(&json!({ "resources": all }))?;

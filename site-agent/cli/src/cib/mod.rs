@@ -1,8 +1,8 @@
-//! `tierce cib`: configurations in Pacemaker's format.
+//! `tierce cib`: shows, compares, checks and converts configurations in Pacemaker's format.
 //!
 //! A CIB comes from the running node, or from a file: a saved `cibadmin --query`, an export of
-//! crmsh or pcs, or one of Pacemaker's `pe-input-7.bz2`.
-//! Only `patch --write` changes a file.
+//! crmsh or pcs, or a scheduler input such as `pe-input-7.bz2`. Only `patch --write` modifies an
+//! existing file.
 
 pub(crate) mod agents;
 pub(crate) mod change;
@@ -97,8 +97,8 @@ fn fetch_live_cib(ctx: &CliContext) -> Result<(Document, String), Failure> {
     Ok((doc, "the CIB of this site".to_owned()))
 }
 
-/// Returns a line to print first if missing fencing keeps all resources from starting, or else an
-/// empty string.
+/// Returns a warning line if no resource can start because the CIB lacks a fence device. Otherwise
+/// returns an empty string.
 pub(crate) fn missing_fencing_warning(doc: &Document) -> String {
     let missing = tierce_cib::fencing::check_fence_device(doc);
     missing.map_or_else(String::new, |problem| escape_controls(&problem.to_string()) + "\n")

@@ -1,4 +1,4 @@
-//! Prints a patch as readable lines.
+//! Summarizes a CIB patch for operators, with one line of text per change.
 
 use tierce_cib::xml::{Document, Element};
 
@@ -50,7 +50,8 @@ fn push_attribute_changes(
     }
 }
 
-/// `configuration/resources/primitive db` for `/cib/configuration/resources/primitive[@id='db']`.
+/// Turns `/cib/configuration/resources/primitive[@id='db']` into `configuration/resources/primitive
+/// db`.
 fn shorten_xpath(path: &str) -> String {
     let path = path.strip_prefix("/cib/").unwrap_or(path.trim_start_matches('/'));
     path.replace("[@id='", " ").replace("']", "")

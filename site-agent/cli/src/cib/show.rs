@@ -118,7 +118,7 @@ fn print_matches(ctx: &CliContext, found: &[QueryMatch<'_>]) -> Result<Exit, Fai
         match found {
             QueryMatch::Element(element) => text.push_str(&element.to_xml()),
             QueryMatch::AttributeValue(value) => {
-                text.push_str(&crate::format::escape_controls(value))
+                text.push_str(&crate::format::escape_controls(value));
             }
         }
         text.push('\n');

@@ -92,10 +92,10 @@ struct FenceArgs {
     parameters: Vec<(String, String)>,
 }
 
-/// This agent runs on all nodes, so it gets a clone.
+/// CTDB must run on all nodes, so a service with this resource agent is wrapped in a clone.
 const CTDB_AGENT: &str = "ocf:tierce:ctdb";
 
-/// The node key of a single fence device that covers all nodes.
+/// Stands in for the node name in `ParametersByNode` when one fence device covers all nodes.
 const ALL_NODES: &str = "";
 
 fn parse_cidr(text: &str) -> Result<(IpAddr, u8), &'static str> {
@@ -160,8 +160,8 @@ pub(super) fn run(ctx: &CliContext, socket: &Path, args: &AddArgs) -> Result<Exi
     push::review_and_push(ctx, socket, &old, &new, mode, None, &success_message)
 }
 
-/// Defaults to the only ticket in agent.toml. Rejects a ticket that the file lacks, because it
-/// would never be granted.
+/// Returns `requested`, or by default the only ticket in agent.toml. Rejects a ticket that is not
+/// in agent.toml, because it would never be granted.
 pub(super) fn resolve_ticket(requested: Option<&str>) -> Result<String, Failure> {
     let config = Config::load(&default_config_path()).ok();
     let configured: Vec<&str> =
@@ -189,7 +189,8 @@ pub(super) fn usage_failure(message: &str, next: impl Into<Remedy>) -> Failure {
     Failure::new(codes::USAGE, message, "nothing was changed", Tierce::ClusterAddHelp, next)
 }
 
-/// A stop removes the service's address, so that must not be the address of a machine.
+/// Fails if `address` belongs to a configured node or member. Stopping the service would remove
+/// that address from the machine.
 fn reject_machine_address(
     address: Option<(IpAddr, u8)>,
     config: Option<&Config>,
@@ -235,7 +236,8 @@ fn add_ticket_constraint(doc: &mut Document, rsc: &str, ticket: &str) {
 }
 
 impl PrimaryArgs {
-    /// Returns the id of the resource. It is in a group, so that an application can join it.
+    /// Adds the primary's resource and constraints to `doc`, and returns the resource's id. The
+    /// resource is put in a group, so that an application can be added to that group later.
     fn add_to(&self, doc: &mut Document, ticket: &str) -> Result<String, Failure> {
         let name = format!("primary-{}", ticket.replace('/', "."));
         ensure_id_unused(doc, &name)?;
@@ -244,8 +246,9 @@ impl PrimaryArgs {
         let group = add_element(doc, resources, "group", &top_level_id, &[]);
         let agent = [("class", "ocf"), ("provider", "tierce"), ("type", primary::AGENT_TYPE)];
         let resource = add_primitive(doc, group, &name, &agent, [("ticket", ticket)], "2s");
-        // The failure expires, because a refused copy catches up. Stickiness keeps a better rank
-        // elsewhere from moving the primary.
+        // A start fails on a node whose copy of the data is behind. That copy will catch up, so let
+        // the failure expire. The stickiness keeps the primary from moving just because another
+        // node's copy gets a higher score.
         let meta = [("failure-timeout", "60s"), ("resource-stickiness", "10000")];
         add_nvpairs(doc, resource, "meta_attributes", &name, meta);
         add_start_timeout(doc, resource, &name, "60s");
@@ -319,7 +322,8 @@ impl ServiceArgs {
         let resource = add_primitive(doc, parent, &self.name, &agent, parameters, monitor_interval);
         if is_ctdb {
             add_start_timeout(doc, resource, &self.name, "90s");
-            // A stall makes the start fail, which must not ban the node permanently.
+            // A temporary stall can make CTDB's start fail. Let the failure expire, or CTDB would
+            // be banned from that node until a cleanup.
             add_nvpairs(doc, resource, "meta_attributes", &self.name, [("failure-timeout", "60s")]);
         } else if self.contained {
             add_nvpairs(
@@ -404,7 +408,7 @@ impl FenceArgs {
                 ));
             }
         }
-        if devices.is_empty() && self.agent == tierce_fencing::sbd::AGENT_PATH {
+        if devices.is_empty() && self.agent == tierce_fencing::sbd::SBD_AGENT_NAME {
             return Ok([(ALL_NODES, common)].into());
         }
         if devices.is_empty() {
@@ -579,7 +583,7 @@ mod tests {
     fn primary_and_its_address_depend_on_ticket() {
         let doc = add_to_empty_cib("add primary --address 192.0.2.1/24", Some("1/db")).unwrap();
         assert!(resources_without_ticket(&doc).is_empty(), "{}", doc.to_xml());
-        assert_eq!(primary::count_by_ticket(&doc), [("1/db".to_owned(), 1)].into());
+        assert_eq!(primary::count_primaries_by_ticket(&doc), [("1/db".to_owned(), 1)].into());
     }
 
     #[test]

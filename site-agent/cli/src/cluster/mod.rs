@@ -259,7 +259,7 @@ fn set_ticket_or_maintenance(
     }
 }
 
-/// Returns one line for each action that has failed since the last cleanup.
+/// Describes the latest failure of each resource on each node since the last cleanup, one per line.
 fn failed_actions(cib: &Document) -> Vec<String> {
     let status = cib.root().child("status").into_iter();
     let nodes = status.flat_map(|status| status.children_named("node_state"));
@@ -269,7 +269,7 @@ fn failed_actions(cib: &Document) -> Vec<String> {
             |e: &Element<'_>| e.id().is_some_and(|id| id.ends_with("_last_failure_0"));
         for failed in node.descendants().filter(is_last_failure) {
             let attr = |name| failed.attr(name).unwrap_or_default();
-            // `_last_failure_0` also records results that are no failures: a probe that found the
+            // `_last_failure_0` also records results that are not failures: a probe that found the
             // resource running, and the degraded codes 190 and 191.
             if matches!((attr("interval"), attr("rc-code")), ("0", "0" | "8") | (_, "190" | "191"))
             {
@@ -317,8 +317,8 @@ fn print_status(
 fn format_faults(cib: &Document, colour: bool) -> String {
     let mut text = String::new();
     for Finding { severity, text: message, remedy: next, .. } in cluster_faults(cib) {
-        let paint = if severity == Severity::Degraded { Tone::Warn } else { Tone::Bad };
-        let label = paint.colourize(severity.word(), colour);
+        let tone = if severity == Severity::Degraded { Tone::Warn } else { Tone::Bad };
+        let label = tone.colourize(severity.word(), colour);
         let _ = writeln!(
             text,
             "{label}: {}\nnext: {}",
@@ -356,15 +356,15 @@ fn format_status(
             Tierce::Nodes
         )
     };
-    if let Some(acting) = state.active_agent_node.as_ref().filter(|_| state.quorate) {
-        let _ = writeln!(text, "The agent on {} acts for this site.", escape_controls(acting));
+    if let Some(active_node) = state.active_agent_node.as_ref().filter(|_| state.quorate) {
+        let _ = writeln!(text, "The agent on {} acts for this site.", escape_controls(active_node));
     }
-    for spared in &state.withheld_fencings {
+    for withheld in &state.withheld_fencings {
         let _ = writeln!(
             text,
             "{} {}",
             Tone::Bad.colourize("not fenced:", colour),
-            escape_controls(spared)
+            escape_controls(withheld)
         );
     }
     if !failures.is_empty() {

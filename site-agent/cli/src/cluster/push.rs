@@ -9,7 +9,7 @@ use tierce_cib::schema::{Problem, Severity};
 use tierce_cib::verify::verify;
 use tierce_cib::xml::Document;
 use tierce_cluster::control::{Consequence, call_node, preview_cib_change};
-use tierce_cluster::fencing_errors;
+use tierce_cluster::fencing_config_errors;
 use tierce_cluster::request::PushCib;
 use tierce_remedy::{Remedy, Tierce, remedy};
 
@@ -109,7 +109,8 @@ pub(super) fn review_and_push(
     print_success(ctx, success_message)
 }
 
-/// Fails if a consequence needs a change of agent.toml, which no option can replace.
+/// Fails if there is a `Consequence::Uncontained`, a resource that could outlive its lease.
+/// `--force` cannot override this.
 pub(crate) fn refuse_uncontained(consequences: &[Consequence]) -> Result<(), Failure> {
     consequences.iter().try_for_each(|consequence| match consequence {
         Consequence::Uncontained(finding) => Err(Failure::new(
@@ -133,8 +134,8 @@ pub(crate) fn collect_consequences(
     let unfit = |problem: Problem| Consequence::AgentMismatch { message: problem.to_string() };
     let agent_problems = new_agent_problems(old, new);
     consequences.extend(agent_problems.problems.into_iter().map(unfit));
-    let known = fencing_errors(old);
-    let errors = fencing_errors(new).into_iter().filter(|error| !known.contains(error));
+    let known = fencing_config_errors(old);
+    let errors = fencing_config_errors(new).into_iter().filter(|error| !known.contains(error));
     consequences.extend(errors.map(|message| Consequence::AgentMismatch { message }));
     if !agent_problems.missing_agents.is_empty() {
         consequences.push(Consequence::AgentsNotInstalled {
@@ -148,7 +149,12 @@ fn consequences_to_json(consequences: &[Consequence]) -> Vec<serde_json::Value> 
     let to_json = |finding: &Consequence| {
         let (refuses, description, forced_effect) =
             (finding.is_blocking(), finding.to_string(), finding.describe_if_forced());
-        json!({ "finding": finding, "refuses": refuses, "says": description, "then": forced_effect })
+        json!({
+            "finding": finding,
+            "refuses": refuses,
+            "says": description,
+            "then": forced_effect,
+        })
     };
     consequences.iter().map(to_json).collect()
 }
@@ -159,7 +165,7 @@ fn format_consequences(consequences: &[Consequence], force: bool, colour: bool) 
         consequences.iter().partition(|f| f.is_blocking());
     let mut text = String::new();
     for finding in blocking.into_iter().chain(others) {
-        let (paint, label) = match (finding.is_blocking(), force) {
+        let (tone, label) = match (finding.is_blocking(), force) {
             (true, true) => (Tone::Bad, "forced:"),
             (true, false) => (Tone::Bad, "refused:"),
             (false, _) => (Tone::Warn, "note:"),
@@ -167,7 +173,7 @@ fn format_consequences(consequences: &[Consequence], force: bool, colour: bool) 
         let _ = writeln!(
             text,
             "{} {}",
-            paint.colourize(label, colour),
+            tone.colourize(label, colour),
             escape_controls(&finding.to_string())
         );
         if force && finding.is_blocking() {

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::format::escape_controls;
 use crate::node::{self, refusal_failure, run_pacemaker_command};
 
-/// Pacemaker's name for the state that an operator wants a resource in.
+/// The meta attribute that sets a resource's desired state, such as `Stopped`.
 pub(super) const TARGET_ROLE: &str = "target-role";
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -45,7 +45,7 @@ pub(crate) fn ensure_managed(socket: &Path, id: &str) -> Result<(), Failure> {
     let refuse = |code, message: String, next| {
         Err(Failure::new(code, message, "nothing was changed", Tierce::Cluster, next))
     };
-    let parts = inspect_resource(socket, id)?.parts;
+    let parts = inspect_resource(socket, id)?.primitives;
     if parts.is_empty() {
         let next = remedy!("for the names: {}", Tierce::CibShowResources);
         refuse(codes::NOT_FOUND, format!("this site has no resource {id}"), next)
@@ -115,7 +115,7 @@ fn count_active(parts: &[Explanation]) -> usize {
 
 /// Returns the number of active instances or members of the resource, and fails if there is none.
 pub(super) fn ensure_running(socket: &Path, id: &str) -> Result<usize, Failure> {
-    match count_active(&inspect_resource(socket, id)?.parts) {
+    match count_active(&inspect_resource(socket, id)?.primitives) {
         0 => Err(refusal_failure(&format!("no resource {id} runs at this site"))),
         parts => Ok(parts),
     }
@@ -131,7 +131,7 @@ fn wait_until_settled(
 ) -> Result<bool, Failure> {
     let started = Instant::now();
     loop {
-        let ResourceActivity { parts, has_pending_operations: busy } =
+        let ResourceActivity { primitives: parts, has_pending_operations: busy } =
             inspect_resource(socket, id)?;
         if !busy || started.elapsed() >= timeout {
             return Ok(!busy && is_desired(&parts));
@@ -142,7 +142,7 @@ fn wait_until_settled(
 
 struct ResourceActivity {
     /// The resource itself, or its instances or members. Empty for an unknown id.
-    parts: Vec<Explanation>,
+    primitives: Vec<Explanation>,
     /// Covers both running operations and those that the scheduler would start next.
     has_pending_operations: bool,
 }
@@ -160,5 +160,5 @@ fn inspect_resource(socket: &Path, id: &str) -> Result<ResourceActivity, Failure
         .iter()
         .any(|part| busy.iter().any(|rsc| rsc.split(':').next() == part.split(':').next()));
     let parts = parts.iter().filter_map(|part| plan.explain(part)).collect();
-    Ok(ResourceActivity { parts, has_pending_operations: busy })
+    Ok(ResourceActivity { primitives: parts, has_pending_operations: busy })
 }

@@ -1,4 +1,4 @@
-//! Pacemaker's and corosync's programs on a site of Tierce's own nodes, for pcs and crmsh.
+//! Emulates Pacemaker's and corosync's programs, so that pcs and crmsh work on Tierce's nodes.
 //!
 //! The package `tierce-pacemaker-compat` moves these programs to [`ORIGINALS_DIR`], and puts a
 //! script in their place that calls `tierce pacemaker-compat NAME ...`. See docs/pcs-crmsh.md.
@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `route` | selects the handler for a command line |
 //! | `snapshot` | runs the original on a copy of the CIB, and submits what it has changed |
-//! | `live` | waits, restarts and fences, which no copy can do |
+//! | `live` | waits, restarts and fences, which needs the running site |
 //! | `ring` | shows the ring as corosync's programs do |
 
 mod live;
@@ -55,7 +55,8 @@ fn dispatch(ctx: &CliContext, name: &str, raw_args: &[OsString]) -> Result<ExitC
     let is_set = |variable| std::env::var_os(variable).is_some_and(|value| !value.is_empty());
     let other_cib =
         is_set("CIB_file") || is_set("CIB_port") || is_set("CIB_shadow") && name != "crm_shadow";
-    // A node that is down must not pass commands on to a Pacemaker that happens to run.
+    // Check the configuration as well as the socket. Otherwise, while Tierce's node process is
+    // down, commands would reach any Pacemaker that happens to run on this machine.
     let is_tierce_node = socket.exists() || node::is_configured();
     let route = if is_tierce_node {
         route::select_handler(name, args, other_cib)

@@ -6,7 +6,8 @@ use tierce_remedy::{Remedy, Tierce, Verb, remedy};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StatusEdits {
     Intended,
-    /// A side effect of replacing the whole CIB with a file whose status is outdated.
+    /// The changes are only a side effect of replacing the whole CIB with a file whose status
+    /// section is outdated. They are discarded if the configuration has changed too.
     Stale,
 }
 
@@ -34,7 +35,8 @@ fn option_names(args: &[String], short_with_value: &str) -> Vec<String> {
     while let Some(arg) = args.next() {
         if arg.starts_with("--") {
             names.extend(arg.split('=').next().map(str::to_owned));
-            // Only these values can begin with a dash, as -INFINITY does.
+            // Skip the value of an option such as `--parameter-value`. It may begin with a dash, as
+            // `-INFINITY` does, and would then be mistaken for short options.
             if arg.ends_with("-value") && !arg.contains('=') {
                 args.next();
             }
@@ -92,7 +94,8 @@ pub(super) fn select_handler(name: &str, args: &[String], uses_other_cib: bool) 
         "crm_ticket" if has("-g --grant -r --revoke -s --standby -a --activate") => {
             Handler::NodeCommand
         }
-        // On a copy, the originals would report success and do nothing.
+        // The next three cases need the running site. On a copy of the CIB, the original
+        // `crm_resource` would report success without doing anything.
         "crm_resource" if has("-C --cleanup -R --refresh") => Handler::NodeCommand,
         "crm_resource" if has("--restart --wait") => Handler::CrmResource,
         "crm_resource" if has("-F --fail") => Handler::Unsupported(Verb::ClusterRestart.into()),

@@ -21,10 +21,11 @@ use crate::failure::Failure;
 use crate::format::escape_controls;
 use crate::node::{self, control_failure, refusal_failure};
 
-/// Equivalent to `--force` of `tierce cluster push`. It is a variable because pcs and crmsh do not
-/// forward options.
+/// Setting this to 1 has the effect of `--force` in `tierce cluster push`. It is an environment
+/// variable because pcs and crmsh do not forward options.
 const FORCE_ENV_VAR: &str = "TIERCE_FORCE";
-/// The feature set of Pacemaker 2.1.0. Without one, `crm_diff` writes patches that do not apply.
+/// The `crm_feature_set` of Pacemaker 2.1.0. It is added to the CIB's copy, because without that
+/// attribute `crm_diff` writes patches that do not apply.
 const CRM_FEATURE_SET: &str = "3.10.2";
 
 #[expect(clippy::disallowed_methods, reason = "the program uses the operator's terminal")]
@@ -40,7 +41,8 @@ pub(super) fn run(
     if let Some(coordinator) = state.coordinator {
         old.set_attr(old.root().node_id(), "dc-uuid", &coordinator.to_string());
     }
-    // Pacemaker does not know these records, and changes their text when it writes the file.
+    // Leave Tierce's fencing history out of the copy. Pacemaker's programs alter its text when they
+    // rewrite the file, which would look like a forbidden change of the status.
     let records = old.root().child("status").and_then(|status| status.child("fencings"));
     if let Some(records) = records.map(Element::node_id) {
         old.remove(records);
@@ -49,7 +51,8 @@ pub(super) fn run(
     let copy = tempfile::NamedTempFile::new().map_err(|e| refusal_failure(&e))?;
     let text = old.to_xml();
     std::fs::write(&copy, &text).map_err(|e| refusal_failure(&e))?;
-    // Without the second variable, the programs take the host's name for the node's.
+    // Without `OCF_RESKEY_CRM_meta_on_node`, Pacemaker's programs would use the host name as the
+    // node name.
     original.env("CIB_file", copy.path()).env("OCF_RESKEY_CRM_meta_on_node", &state.node);
     let exit_status = original.status().map_err(|e| super::exec_failure(name, &e))?;
     if !exit_status.success() {
@@ -101,7 +104,8 @@ fn canonical_configuration(doc: &Document) -> (Option<&str>, Option<String>) {
 }
 
 fn push_configuration(socket: &Path, old: &Document, mut new: Document) -> Result<(), Failure> {
-    // The program has raised the version, which would hide a concurrent change.
+    // Restore the version from which the copy was made. The program has incremented it, which would
+    // keep the node from detecting a concurrent change.
     Version::from_element(old.root()).map_err(|e| refusal_failure(&e))?.write_to(&mut new);
     ensure_valid(None, &new)?;
     let force = std::env::var_os(FORCE_ENV_VAR).is_some_and(|value| value == "1");
@@ -132,9 +136,9 @@ fn push_configuration(socket: &Path, old: &Document, mut new: Document) -> Resul
     call_node(socket, PushCib { cib: new.to_xml(), force }).map_err(|e| control_failure(&e))
 }
 
-/// Returns a resource that would start immediately once it loses its ticket constraint. pcs deletes
-/// constraints before their resource, and an operator who forces a deletion does not intend that
-/// start.
+/// Returns a resource that is enabled and would lose its last ticket constraint, so that it would
+/// start at once. This happens when pcs deletes a resource, because it deletes the constraints
+/// first. An operator who forces that deletion does not intend the start.
 fn find_start_without_ticket<'f>(finding: &'f Consequence, new: &Document) -> Option<&'f String> {
     let Consequence::TicketDependencyLost { resources, other_tickets: instead, .. } = finding
     else {

@@ -59,7 +59,8 @@ impl DnsCache {
             configured.map(|(ticket, dns)| TicketDnsName::new(ticket, dns, &config.site)).collect();
         match names {
             Ok(names) => Ok(Self { names: Arc::new(names), cached: Arc::default() }),
-            // A key that this user cannot read must not disable the whole dashboard.
+            // The default configuration may name a DNS key file that this user cannot read. Show
+            // the dashboard without DNS rows in that case.
             Err(_) if file.is_none() => Ok(Self::default()),
             Err(failure) => Err(failure),
         }

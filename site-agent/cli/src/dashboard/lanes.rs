@@ -1,7 +1,7 @@
 //! Derives each ticket's past holders from the ledger's decisions, for the timeline lanes.
 //!
-//! A missing row shortens a bar and never makes two bars overlap. Rows are missing if the agent's
-//! index could not keep up, or if its history does not reach back far enough.
+//! Decisions can be missing, if the agent's history could not keep up or does not reach back far
+//! enough. That makes a holder's period inaccurate, but never makes two periods overlap.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -151,8 +151,9 @@ impl TimeWindow {
 }
 
 impl Dashboard {
-    /// Selects up to `max_count` tickets and keeps their order. Tickets with overlaps take
-    /// priority. Lanes for a thousand idle tickets would carry no information.
+    /// Selects up to `max_count` tickets for the timeline, which has no room for thousands of
+    /// lanes. Tickets with overlaps are preferred, then those whose holder changed last. The result
+    /// keeps the order of `tickets`.
     pub(crate) fn most_recently_changed<'a>(
         tickets: &[&'a TicketRow],
         max_count: usize,

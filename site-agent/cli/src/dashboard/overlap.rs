@@ -4,9 +4,9 @@
 //! second. So one sighting at both sites may just be a move. It counts as an overlap only if two
 //! queries in a row see it, under the same term.
 //!
-//! The agents' start and stop times would not reveal shorter overlaps. An agent that was frozen
-//! learns late that the guard has stopped its service, and does not know when that happened. Only
-//! the service's own answers can reveal them, and drills use those.
+//! Shorter overlaps go unnoticed here. The start and stop times that agents report cannot reveal
+//! them, because an agent that was frozen does not know when the guard stopped its service. Drills
+//! detect them from the service's own responses instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -95,8 +95,9 @@ impl OverlapDetector {
     }
 }
 
-/// Returns the tickets that appear to run at more than one site. A holder whose agent was not
-/// queried counts as running: running anywhere else is a violation, whatever the holder does.
+/// Returns the tickets whose resources appear to run at more than one site. If the holder's agent
+/// was not queried, the holder is assumed to run them, because no other site may run them in any
+/// case.
 fn multi_site_tickets(
     status: &StatusView,
     others: &[StatusView],

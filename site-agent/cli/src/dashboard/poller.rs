@@ -1,10 +1,11 @@
 //! Queries all sources, and keeps the latest dashboard.
 //!
-//! The agent has leases to renew. So it is queried once a second however many people are watching,
-//! and not at all if nobody is. Its history is read again only after a new decision.
+//! Polling must not delay the agent's lease renewals. So the agent is queried once a second however
+//! many people are watching, and not at all if nobody is. Its history is read again only after a
+//! new decision.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex as Lock, PoisonError};
+use std::sync::{Arc, Mutex as StdMutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
@@ -61,7 +62,7 @@ pub(crate) struct DashboardPoller {
     agent_timeout: Duration,
     dns_cache: DnsCache,
     poll_state: Mutex<PollState>,
-    latest: Lock<Arc<Dashboard>>,
+    latest: StdMutex<Arc<Dashboard>>,
 }
 
 impl DashboardPoller {
@@ -75,7 +76,7 @@ impl DashboardPoller {
             agent_timeout: ctx.globals.timeout.map_or(AGENT_TIMEOUT, |t| t.min(AGENT_TIMEOUT)),
             dns_cache: DnsCache::from_config_file(args.config.as_deref(), &client)?,
             poll_state: Mutex::default(),
-            latest: Lock::default(),
+            latest: StdMutex::default(),
         })
     }
 
@@ -121,7 +122,8 @@ impl DashboardPoller {
             state.applied_index = status.applied_index;
             state.unchanged_polls = 0;
         }
-        // The history is written shortly after the decision, so read it on two consecutive polls.
+        // The agent writes a decision to its history slightly after it has applied it. So read the
+        // history when `applied_index` changes, and once more at the next poll.
         if state.unchanged_polls < 2 {
             let request = GetHistory { name: None, limit: MAX_DECISIONS };
             if let Ok(decisions) =

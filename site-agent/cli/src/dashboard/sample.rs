@@ -54,13 +54,13 @@ fn held_ticket(n: usize) -> TicketView {
     }
 }
 
-fn decision(index: u64, minute: u32, what: &str, holder: HolderChange) -> DecisionView {
+fn decision(index: u64, minute: u32, description: &str, holder: HolderChange) -> DecisionView {
     let at = format!("2026-01-02T03:{minute:02}:00Z");
     DecisionView {
         index,
         decided_at: at,
         ticket: Some(owned("web")),
-        description: owned(what),
+        description: owned(description),
         holder_change: holder,
     }
 }

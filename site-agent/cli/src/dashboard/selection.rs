@@ -47,7 +47,8 @@ impl SortKey {
 /// The viewer's filter and sort settings for the ticket list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TicketSelection {
-    /// Words that must all be in a ticket's name, state, site or mode.
+    /// Search terms separated by whitespace. Each must occur in a ticket's name, state, site or
+    /// mode, ignoring case.
     pub(crate) filter: String,
     pub(crate) sort_key: SortKey,
     pub(crate) is_reversed: bool,
@@ -114,16 +115,20 @@ mod tests {
         Dashboard::from_snapshot(snapshot)
     }
 
-    fn selected_names(board: &Dashboard, selection: &TicketSelection) -> Vec<String> {
-        selection.filter_and_sort(&board.tickets).into_iter().map(|t| t.view.name.clone()).collect()
+    fn selected_names(dashboard: &Dashboard, selection: &TicketSelection) -> Vec<String> {
+        selection
+            .filter_and_sort(&dashboard.tickets)
+            .into_iter()
+            .map(|t| t.view.name.clone())
+            .collect()
     }
 
     #[test]
     fn tickets_sort_by_key_and_direction() {
-        let board = sample_dashboard();
+        let dashboard = sample_dashboard();
         let sorted_by = |order, is_reversed| {
             selected_names(
-                &board,
+                &dashboard,
                 &TicketSelection { sort_key: order, is_reversed, ..TicketSelection::default() },
             )
         };
@@ -135,10 +140,10 @@ mod tests {
 
     #[test]
     fn filter_requires_every_term_to_match() {
-        let board = sample_dashboard();
+        let dashboard = sample_dashboard();
         let filtered = |filter: &str| {
             selected_names(
-                &board,
+                &dashboard,
                 &TicketSelection { filter: filter.to_owned(), ..TicketSelection::default() },
             )
         };

@@ -81,7 +81,7 @@ pub(crate) struct Dashboard {
     pub(crate) decisions: Arc<Vec<DecisionView>>,
 }
 
-/// A member, and the link to it.
+/// One row of the member table: a site or arbitrator, and the state of the connection to it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct SiteRow {
     pub(crate) name: String,
@@ -137,8 +137,8 @@ impl TicketRow {
         if self.has_ongoing_overlap() { "OVERLAP" } else { self.view.state.word() }
     }
 
-    /// During an overlap, replaces the agent's explanation, because the agent is unaware of
-    /// overlaps.
+    /// Returns the agent's explanation of the ticket's state. During an overlap it describes the
+    /// overlap instead, because the agent is unaware of it.
     pub(crate) fn state_reason(&self) -> Cow<'_, str> {
         let Some(ongoing) = self.overlaps.iter().find(|o| o.is_ongoing) else {
             return Cow::Borrowed(&self.view.reason);

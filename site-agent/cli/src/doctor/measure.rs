@@ -8,23 +8,23 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tierce_config::Config;
-use tierce_fencing::{Fencer, Settings};
+use tierce_fencing::{Fencer, FencerSettings};
 use tierce_remedy::remedy;
-use tierce_sys::process::Runner;
+use tierce_sys::process::ProgramRunner;
 
 use crate::codes;
 use crate::failure::Failure;
 
 /// Enough to catch the outliers of a shared disk, and done within a second on most disks.
-const SAMPLE_WRITES: usize = 50;
+const SAMPLE_WRITE_COUNT: usize = 50;
 /// The size of a typical journal write.
 const WRITE_BYTES: usize = 4_096;
 
 /// Times synced writes to a temporary file in `data_dir`. The result is sorted in ascending order.
-pub(super) fn write_latencies(data_dir: &Path) -> std::io::Result<Vec<Duration>> {
+pub(super) fn measure_write_latencies(data_dir: &Path) -> std::io::Result<Vec<Duration>> {
     let mut file = tempfile::tempfile_in(data_dir)?;
-    let mut latencies = Vec::with_capacity(SAMPLE_WRITES);
-    for _ in 0..SAMPLE_WRITES {
+    let mut latencies = Vec::with_capacity(SAMPLE_WRITE_COUNT);
+    for _ in 0..SAMPLE_WRITE_COUNT {
         let started_at = Instant::now();
         file.write_all(&[0; WRITE_BYTES])?;
         file.sync_data()?;
@@ -48,7 +48,7 @@ pub(super) fn first_hops(config: &Config) -> Vec<FirstHop> {
         let address = addresses.iter().find_map(|a| a.to_socket_addrs().ok()?.next())?.ip();
         let mut ip = Command::new("ip");
         ip.args(["-j", "route", "get", &address.to_string()]);
-        let output = Runner::foreground(tierce_output::limits::DEFAULT_IDLE_TIMEOUT)
+        let output = ProgramRunner::foreground(tierce_output::limits::DEFAULT_IDLE_TIMEOUT)
             .blocking_output(&mut ip);
         let routes: Value = serde_json::from_slice(&output.ok()?.stdout).ok()?;
         let interface = routes[0]["dev"].as_str()?;
@@ -72,14 +72,15 @@ pub(super) enum DeviceError {
 }
 
 /// The outcome of a fence device's `monitor` action.
-pub(super) struct DeviceResult {
+pub(super) struct FenceMonitorResult {
     pub(super) site: String,
     pub(super) device: String,
     pub(super) result: Result<(), DeviceError>,
 }
 
-/// Covers the devices in agent.toml, which fence other sites.
-pub(super) fn monitor_fence_devices(config: &Config) -> Result<Vec<DeviceResult>, Failure> {
+/// Runs the `monitor` action of each fence device in agent.toml. These devices fence other sites;
+/// the `nodes` module checks those of this site's own nodes.
+pub(super) fn monitor_fence_devices(config: &Config) -> Result<Vec<FenceMonitorResult>, Failure> {
     if config.fences.is_empty() {
         return Ok(Vec::new());
     }
@@ -100,7 +101,8 @@ pub(super) fn monitor_fence_devices(config: &Config) -> Result<Vec<DeviceResult>
             let site = &fence.site;
             let setup = fence.build_topology().and_then(|(devices, levels)| {
                 let names: Vec<_> = devices.iter().map(|d| d.name().to_owned()).collect();
-                let settings = Settings { local_node: config.site.clone(), ..Settings::default() };
+                let settings =
+                    FencerSettings { local_node: config.site.clone(), ..FencerSettings::default() };
                 Ok((names, Fencer::new(settings, devices, levels)?))
             });
             match setup {
@@ -111,10 +113,14 @@ pub(super) fn monitor_fence_devices(config: &Config) -> Result<Vec<DeviceResult>
                             Ok(Err(failure)) => Err(DeviceError::Monitor(failure)),
                             Err(e) => Err(e.into()),
                         };
-                        results.push(DeviceResult { site: site.clone(), device: name, result });
+                        results.push(FenceMonitorResult {
+                            site: site.clone(),
+                            device: name,
+                            result,
+                        });
                     }
                 }
-                Err(e) => results.push(DeviceResult {
+                Err(e) => results.push(FenceMonitorResult {
                     site: site.clone(),
                     device: "a device".to_owned(),
                     result: Err(e.into()),

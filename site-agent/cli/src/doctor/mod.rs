@@ -1,8 +1,8 @@
 //! `tierce doctor`: checks that this site is set up correctly.
 //!
-//! `status` shows the current state. This command looks for faults that would show only in a
+//! `tierce status` shows the current state. This command looks for faults that would show only in a
 //! failure: a disk that is too slow for the lease, a single link to all other members, an expiring
-//! certificate, a fence device with a wrong password. It changes nothing and switches no machine.
+//! certificate, a fence device with a wrong password. It changes nothing and powers off no machine.
 //!
 //! `measure` collects the facts, and this file evaluates them.
 
@@ -20,7 +20,7 @@ use tierce_api::check::{Check, CheckOutcome, Grade};
 use tierce_api::control::{Health, MemberView, Role, StatusView};
 use tierce_api::finding::Finding;
 use tierce_api::health;
-use tierce_config::{Config, Diagnostic, DiagnosticLevel, check, check_referenced_files};
+use tierce_config::{Config, Diagnostic, DiagnosticLevel, check_config, check_referenced_files};
 use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::timing::Profile;
 
@@ -69,7 +69,7 @@ pub(crate) fn run(ctx: &CliContext, args: &DoctorArgs) -> Result<Exit, Failure> 
             Path::new(".").join(data_dir.unwrap_or(Path::new(tierce_arbitrator::DEFAULT_DATA_DIR)));
         // Each tenant chooses its own lease times, so assume the default profile.
         checks.push(check_disk_latency(
-            &measure::write_latencies(&data_dir),
+            &measure::measure_write_latencies(&data_dir),
             &data_dir,
             Profile::Wan.timing().renew_interval,
         ));
@@ -77,7 +77,8 @@ pub(crate) fn run(ctx: &CliContext, args: &DoctorArgs) -> Result<Exit, Failure> 
     } else {
         let config = load_config(&path)?;
         if let Some(finding) = find_unknown_format(&config) {
-            // The cause replaces its symptom, because the advice to start the agent cannot help.
+            // The unknown store format explains why the agent is down. Drop the "not connected"
+            // check, whose advice to start the agent cannot help.
             if matches!(status, Exit::Unhealthy(codes::NOT_CONNECTED)) {
                 checks.clear();
             }
@@ -106,11 +107,11 @@ pub(crate) fn run(ctx: &CliContext, args: &DoctorArgs) -> Result<Exit, Failure> 
         }
         checks.push(check_service_prerequisites(&describe_missing_prerequisites(&config)));
         checks.extend(
-            local::foreign_gates_warning(&config)
+            local::stale_gates_warning(&config)
                 .map(|(message, next)| Check::weak("gate", message, next)),
         );
         checks.push(check_disk_latency(
-            &measure::write_latencies(&config.data),
+            &measure::measure_write_latencies(&config.data),
             &config.data,
             config.timing().renew_interval,
         ));
@@ -223,7 +224,8 @@ fn check_certificate_expiry(status: &StatusView) -> Check {
     }
 }
 
-/// A missing agent or interface would otherwise surface only at the first start, during a takeover.
+/// Reports missing resource agents and network interfaces, which would otherwise be noticed only
+/// when a takeover tries to start the service.
 fn check_service_prerequisites(missing: &[String]) -> Check {
     if missing.is_empty() {
         return Check::good("services", "their agents and interfaces are on this machine");
@@ -233,8 +235,8 @@ fn check_service_prerequisites(missing: &[String]) -> Check {
     Check::bad("services", missing.join("; "), next)
 }
 
-/// Grades the sorted `latencies` against the renewal `period`. Votes and grants each wait for one
-/// durable write, and a renewal needs the disk within its period.
+/// Grades the sorted write `latencies` against the lease renewal `period`. Votes and grants each
+/// wait for one durable write, so a write must take much less than that period.
 fn check_disk_latency(
     latencies: &std::io::Result<Vec<Duration>>,
     data_dir: &Path,
@@ -307,7 +309,7 @@ fn check_path_redundancy(hops: &[measure::FirstHop]) -> Check {
 }
 
 fn check_fence_device(
-    measure::DeviceResult { site, device, result }: measure::DeviceResult,
+    measure::FenceMonitorResult { site, device, result }: measure::FenceMonitorResult,
 ) -> Check {
     match result {
         Ok(()) => Check::good("fencing", format!("{device} of {site} answers")),

@@ -9,9 +9,11 @@ use tierce_sbd::{Disk, admin};
 
 use crate::limits::SBD_DISK_TIMEOUT;
 
-/// Reads the disks directly, because a node does not start without them and could not be queried.
+/// Checks the header of each SBD disk. It reads the disks directly instead of asking the node
+/// process, because that process does not start if they are unusable.
 pub(super) fn check_sbd_disks(config: &Config) -> Vec<Check> {
-    let Some((sbd, times)) = config.sbd.as_ref().zip(crate::sbd::configured_times(config)) else {
+    let Some((sbd, times)) = config.sbd.as_ref().zip(crate::sbd::configured_sbd_timeouts(config))
+    else {
         return Vec::new();
     };
     let site = config.node_settings().and_then(|node| node.guard.sbd_site);

@@ -1,5 +1,5 @@
-//! Checks the mechanisms that end a service whose stop fails: guard, cgroups and watchdog. Holder
-//! and standby are graded alike.
+//! Checks the mechanisms that end a service whose stop fails: guard, cgroups and watchdog. A
+//! standby site gets the same checks as the holder.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::path::Path;
 use tierce_api::check::Check;
 use tierce_api::control::{StatusView, TicketView};
 use tierce_config::{Config, GuardMode, SiteKind};
-use tierce_containment::Error as KernelError;
+use tierce_containment::Error as ContainmentError;
 use tierce_executor::protection::missing_bpf_remedy;
 use tierce_remedy::{Remedy, Tierce, remedy};
 
@@ -46,14 +46,15 @@ pub(super) fn resource_warnings(status: &StatusView) -> impl Iterator<Item = Che
     warnings.map(|warning| Check::weak("resources", warning.text, warning.remedy))
 }
 
-/// `None` where Pacemaker starts the resources.
+/// Checks that the kernel can end a contained resource. Returns `None` on a site whose resources
+/// are started by Pacemaker.
 pub(super) fn check_cgroups(config: &Config) -> Option<Check> {
     if matches!(config.site_kind(), SiteKind::Pacemaker { .. }) {
         return None;
     }
     Some(match tierce_containment::check_kernel_support() {
         Ok(()) => Check::good("cgroups", "the kernel can end a contained resource"),
-        Err(KernelError::NotRoot) => {
+        Err(ContainmentError::NotRoot) => {
             Check::weak("cgroups", "nothing is contained without root", remedy!("run it as root"))
         }
         Err(error) if tierce_containment::lacks_bpf() => Check::weak(
@@ -69,7 +70,8 @@ pub(super) fn check_cgroups(config: &Config) -> Option<Check> {
     })
 }
 
-/// Reports a watchdog that the guard cannot open. Opening it here would start it.
+/// Reports a watchdog device that is missing or held by another program. The device is not opened
+/// for this check, because opening it would arm it.
 pub(super) fn check_watchdog(config: &Config) -> Option<Check> {
     let mode = config.last_resort();
     let device = mode.watchdog_device()?;
@@ -98,7 +100,7 @@ fn watchdog_conflict_remedy(owner: &str) -> Option<Remedy> {
 
 /// The name of the process that has `device` open.
 fn watchdog_owner(proc: &Path, device: &Path) -> Option<String> {
-    // The first watchdog has two nodes, and systemd prefers the numbered one.
+    // `/dev/watchdog` and `/dev/watchdog0` are the same device, and systemd opens the latter.
     let is_first = |path: &Path| ["/dev/watchdog", "/dev/watchdog0"].map(Path::new).contains(&path);
     let device = fs::canonicalize(device).unwrap_or_else(|_| device.to_owned());
     let owner = fs::read_dir(proc).ok()?.flatten().find(|process| {

@@ -1,4 +1,5 @@
-//! Compares the digests that the sites have published of their Samba servers.
+//! Checks that all sites have the same Samba SID, users, id mappings and shares, by comparing the
+//! digests that the sites publish.
 
 use tierce_agent::samba::{DigestSource, differing_sections, lacks_sid};
 use tierce_api::check::Check;

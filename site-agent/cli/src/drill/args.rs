@@ -10,8 +10,8 @@ use tierce_ticket::timing::Profile;
 
 use super::level::DrillLevel;
 use super::limits::{
-    DEFAULT_ALLOWANCE_MS, DEFAULT_BASELINE, DEFAULT_HOLD, DEFAULT_PROBE_INTERVAL, MAX_HOLD,
-    MIN_PROBE_INTERVAL,
+    DEFAULT_ALLOWED_OVERRUN_MS, DEFAULT_BASELINE_DURATION, DEFAULT_HOLD_DURATION,
+    DEFAULT_PROBE_INTERVAL, MAX_WATCH_DURATION, MIN_PROBE_INTERVAL,
 };
 use super::probe::ProbeTarget;
 use super::spec::{AbortLimits, DrillSpec, LabSettings, PassCriteria};
@@ -78,7 +78,7 @@ pub(crate) struct LabArgs {
     #[arg(long)]
     keep: bool,
     /// How many milliseconds longer than predicted a phase may take.
-    #[arg(long, value_name = "MS", default_value_t = lab::DEFAULT_ALLOWANCE_MS)]
+    #[arg(long, value_name = "MS", default_value_t = lab::DEFAULT_ALLOWED_OVERRUN_MS)]
     allowance: u64,
 }
 
@@ -96,10 +96,12 @@ pub(crate) struct SwitchArgs {
     #[arg(long = "observer", value_name = "PATH")]
     observers: Vec<PathBuf>,
     /// How long the ticket stays at the other site. For observe: how long to watch it.
-    #[arg(long, value_name = "DURATION", value_parser = parse_hold, default_value = DEFAULT_HOLD)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_watch_duration)]
+    #[arg(default_value = DEFAULT_HOLD_DURATION)]
     hold: Duration,
     /// How long to watch the service before the first move.
-    #[arg(long, value_name = "DURATION", value_parser = parse_hold, default_value = DEFAULT_BASELINE)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_watch_duration)]
+    #[arg(default_value = DEFAULT_BASELINE_DURATION)]
     baseline: Duration,
     /// Probe the service at tcp://HOST:PORT or http://HOST:PORT/PATH. Put SITE= in front of an
     /// address that belongs to one site. May be repeated.
@@ -113,7 +115,8 @@ pub(crate) struct SwitchArgs {
     #[arg(long, value_name = "COMMAND", requires = "write")]
     read: Option<String>,
     /// The interval between probes, and between writes.
-    #[arg(long = "every", value_name = "DURATION", value_parser = parse_probe_interval, default_value = DEFAULT_PROBE_INTERVAL)]
+    #[arg(long = "every", value_name = "DURATION", value_parser = parse_probe_interval)]
+    #[arg(default_value = DEFAULT_PROBE_INTERVAL)]
     probe_interval: Duration,
     /// A name server that your clients use. The drill also probes the address that this server
     /// returns. May be repeated.
@@ -130,7 +133,7 @@ pub(crate) struct SwitchArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     deadline: Option<Duration>,
     /// How many milliseconds longer than predicted an outage may last.
-    #[arg(long, value_name = "MS", default_value_t = DEFAULT_ALLOWANCE_MS)]
+    #[arg(long, value_name = "MS", default_value_t = DEFAULT_ALLOWED_OVERRUN_MS)]
     allowance: u64,
     /// Write report.json, report.html and junit.xml into this directory.
     #[arg(long, value_name = "DIR")]
@@ -176,10 +179,10 @@ pub(crate) struct RehearseArgs {
     report: Option<PathBuf>,
 }
 
-fn parse_hold(text: &str) -> Result<Duration, ValueError> {
+fn parse_watch_duration(text: &str) -> Result<Duration, ValueError> {
     match parse_duration(text)? {
-        d if d <= MAX_HOLD => Ok(d),
-        _ => Err(ValueError::TooLong(MAX_HOLD)),
+        d if d <= MAX_WATCH_DURATION => Ok(d),
+        _ => Err(ValueError::TooLong(MAX_WATCH_DURATION)),
     }
 }
 
@@ -286,7 +289,7 @@ mod tests {
 
     #[test]
     fn out_of_range_hold_and_probe_interval_are_rejected() {
-        assert!(parse_hold("1h").is_ok() && parse_hold("2h").is_err());
+        assert!(parse_watch_duration("1h").is_ok() && parse_watch_duration("2h").is_err());
         assert!(parse_probe_interval("10ms").is_ok() && parse_probe_interval("1ms").is_err());
     }
 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// Without a probe, this interval limits the resolution of the measured outage.
+/// How often each member is asked for the ticket's state. If the drill has no service probe, this
+/// interval limits the precision of the measured outage.
 pub(super) const TICKET_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Bounds a read-only request to a daemon.
@@ -12,31 +13,35 @@ pub(super) const LINEARIZABLE_QUERY_TIMEOUT: Duration = Duration::from_secs(12);
 /// Extra time after a step's deadline, so that the step can report its own timeout.
 pub(super) const STEP_GRACE: Duration = Duration::from_secs(5);
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Per target. Probes beyond this limit count as failed.
+/// The most probe requests in flight for one target. Further requests count as failed.
 pub(super) const MAX_CONCURRENT_PROBES: usize = 32;
-/// Limits probes and observers separately.
-pub(super) const MAX_TARGETS: usize = 16;
+/// A drill may have this many probes, and also this many observers.
+pub(super) const MAX_PROBES_OR_OBSERVERS: usize = 16;
 pub(super) const MAX_STATUS_LINE_BYTES: usize = 256;
-/// Enough for an hour with two members. Further samples are only counted, and abort the drill.
+/// The most responses that the watcher stores in one list, enough to watch two members for an hour.
+/// Further responses are dropped, which aborts the drill.
 pub(super) const MAX_SAMPLES: usize = 400_000;
 /// The time for which the service is watched before the first move.
-pub(super) const DEFAULT_BASELINE: &str = "3s";
+pub(super) const DEFAULT_BASELINE_DURATION: &str = "3s";
 /// The time that the ticket stays at the other site.
-pub(super) const DEFAULT_HOLD: &str = "10s";
+pub(super) const DEFAULT_HOLD_DURATION: &str = "10s";
 /// The service is watched for this long after a move, so that the end of its outage is recorded.
 pub(super) const SETTLE_TIME: Duration = Duration::from_millis(500);
 /// A phase may exceed its predicted duration by this much.
-pub(super) const DEFAULT_ALLOWANCE_MS: u64 = 500;
+pub(super) const DEFAULT_ALLOWED_OVERRUN_MS: u64 = 500;
 /// The default outage budget is twice the predicted outage plus this time.
 pub(super) const OUTAGE_GRACE: Duration = Duration::from_secs(5);
-/// A member or the majority counts as lost only after this long, which exceeds an election.
+/// A lost member or majority aborts the drill only after this long, so that a leader election does
+/// not cause an abort.
 pub(super) const UNREACHABLE_GRACE: Duration = Duration::from_secs(4);
 pub(super) const ABORT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) const ROLLBACK_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A grant's start is reported shortly after the start itself, so the drill waits for the report.
+/// How long the drill waits to see the service running. A site reports a start only shortly after
+/// it has happened.
 pub(super) const START_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bounds both hold and baseline, because all samples are kept in memory.
-pub(super) const MAX_HOLD: Duration = Duration::from_hours(1);
+/// The upper limit for a drill's `hold` and `baseline` times. It is needed because all responses
+/// are kept in memory.
+pub(super) const MAX_WATCH_DURATION: Duration = Duration::from_hours(1);
 pub(super) const DEFAULT_PROBE_INTERVAL: &str = "100ms";
 pub(super) const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) const DEFAULT_DRILLS_DIR: &str = "/etc/tierce/drills";
@@ -45,16 +50,17 @@ pub(super) const BLOCKED_DAYS_FILE: &str = "blocked.toml";
 pub(super) const DEFAULT_REPORTS_DIR: &str = "/var/lib/tierce/drills";
 /// Further files in the directory are ignored.
 pub(super) const MAX_DRILL_FILES: usize = 1_000;
-/// Per drill: eight years of monthly runs.
+/// The number of reports kept per drill, enough for eight years of monthly runs.
 pub(super) const MAX_STORED_RUNS: usize = 100;
 pub(super) const MAX_TREND_RUNS: usize = 12;
 /// Keeps a refused drill from being retried each time that the timer fires.
 pub(super) const REFUSAL_RETRY_DELAY: Duration = Duration::from_hours(1);
 /// A scheduled drill may start up to this long after its time of day.
 pub(super) const DEFAULT_START_WINDOW: Duration = Duration::from_hours(2);
-/// Two years, which exceeds any duration that a drill file can specify.
+/// How far ahead the next run is searched for. Two years exceed any duration that a drill file can
+/// specify.
 pub(super) const SCHEDULE_HORIZON_DAYS: usize = 731;
-/// A drill's name becomes a directory name.
+/// The length of a drill's name is limited, because it also names the directory of its reports.
 pub(super) const MAX_NAME_LEN: usize = 64;
 /// A write command that runs longer is killed, and its write is not acknowledged.
 pub(super) const WRITE_COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
@@ -66,7 +72,7 @@ pub(super) const DEFAULT_SCRATCH_DIR: &str = "/var/tmp";
 pub(super) const TRIAL_MIN_SPARE_BYTES: u64 = 256 << 20;
 /// A trial's disk is capped at twice the size of the data plus this much.
 pub(super) const TRIAL_MAX_SPARE_BYTES: u64 = 8 << 30;
-/// A trial fails if a probe has not succeeded this long after the last start.
+/// A trial fails if a probe has not succeeded this long after the last resource has started.
 pub(super) const DEFAULT_TRIAL_PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const SNAPSHOT_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) const TRIAL_NICE_INCREMENT: i32 = 5;

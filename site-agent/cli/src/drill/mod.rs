@@ -5,9 +5,9 @@
 //! watches the service throughout. If anything goes wrong, it aborts, moves the ticket back, and
 //! reports what it could not undo.
 //!
-//! If the drill's process dies, it must leave nothing to clean up. So it sets no hold and no flag.
-//! A planned move is one decision of the ledger: the ticket ends up at one of the two sites, and
-//! its policy applies as usual.
+//! A drill sets no hold or other flag on the ticket, so that nothing needs cleaning up if its
+//! process dies. A move that it has already requested is a single decision of the ledger: the
+//! ticket ends up at one of the two sites, and the ticket's policy applies as usual.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -22,12 +22,13 @@
 //! | `switch` | L2 to L4: observes a ticket, or moves it away and back |
 //! | `rehearse` | L2: a trial start at a standby site, on a copy of the data |
 //! | `switchover` | the steps and abort conditions of a switch-over |
-//! | `watch`, `probe` | monitor the members and the service during a drill |
+//! | `watcher`, `probe` | monitor the members and the service during a drill |
 //! | `writer` | numbered writes that measure the RPO |
 //! | `rollback` | moves the ticket back after an abort |
 //! | `limits` | timeouts, defaults and size limits |
 //!
-//! L1 is the demo's lab with chosen faults (`tierce_output::lab_run`).
+//! L1 has no module here. It runs the test cluster of `tierce demo` with the drill's faults
+//! (`tierce_output::lab_run`).
 
 mod args;
 mod level;
@@ -52,7 +53,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use tierce_output::evidence::publish::{print_report, save_report};
-use tierce_output::lab::DEFAULT_ALLOWANCE_MS;
+use tierce_output::lab::DEFAULT_ALLOWED_OVERRUN_MS;
 use tierce_output::lab_run::{DataStore, Fault, LabRunSpec};
 use tierce_remedy::{Tierce, remedy};
 use tierce_ticket::timing::Profile;
@@ -227,7 +228,8 @@ fn run_drill(ctx: &CliContext, drill: &DrillSpec, output: &OutputOptions) -> Res
     }
 }
 
-/// Applies the validation of drill files to a drill built from the command line, too.
+/// Fails with a usage error that names the drill's first problem. Drill files are validated when
+/// they are loaded, so this check matters for drills built from the command line.
 fn ensure_valid(drill: &DrillSpec) -> Result<(), Failure> {
     let Some(first) = drill.validate().into_iter().next() else { return Ok(()) };
     Err(Failure::new(
@@ -239,7 +241,8 @@ fn ensure_valid(drill: &DrillSpec) -> Result<(), Failure> {
     ))
 }
 
-/// A name for L5 gets an explanation of why that level is unsupported.
+/// Builds the error for a `name` that is neither a drill file nor a supported level. If `name`
+/// refers to L5 (fault injection), the error explains why that level is unsupported.
 fn unknown_drill_failure(name: &str) -> Failure {
     let levels = SUPPORTED_LEVELS
         .map(|l| format!("{} (L{})", l.level.as_str(), l.level.number()))
@@ -270,7 +273,7 @@ fn run_lab_drill(
         report_dir: output.report_dir.clone(),
         keep_dir: output.keep_lab_dir,
         serve_web: false,
-        allowance_ms: lab_allowance_ms(drill),
+        allowance_ms: lab_allowed_overrun_ms(drill),
         progress_output: if ctx.out.is_machine_readable() {
             TimelineOutput::Stderr
         } else {
@@ -281,13 +284,13 @@ fn run_lab_drill(
     Ok(if code == 0 { Exit::Ok } else { Exit::Unhealthy(code) })
 }
 
-/// The lab has a separate default, because its processes compete for one machine.
-fn lab_allowance_ms(drill: &DrillSpec) -> u64 {
+/// Returns how much longer than predicted a phase of a lab drill may take. The default differs from
+/// that of other drills, because all members of the test cluster compete for one machine.
+fn lab_allowed_overrun_ms(drill: &DrillSpec) -> u64 {
     let configured = drill.expect.allowance.map(Duration::from);
-    configured.map_or(DEFAULT_ALLOWANCE_MS, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX))
+    configured
+        .map_or(DEFAULT_ALLOWED_OVERRUN_MS, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX))
 }
-
-// ----- reports -------------------------------------------------------------------------------
 
 fn unreadable_report_failure(file: &Path, cause: &ReadReportError) -> Failure {
     let file = file.display();

@@ -238,7 +238,7 @@ mod tests {
             ("no other site", |_, t| t.grant_blockers.clear()),
             ("no majority", |s, _| s.members[2].connected = false),
             ("no majority", |s, _| {
-                s.members[1].unreachable_voters = vec![s.members[2].name.clone()]
+                s.members[1].unreachable_voters = vec![s.members[2].name.clone()];
             }),
         ];
         for (expected, change) in cases {

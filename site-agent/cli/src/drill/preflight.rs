@@ -51,7 +51,7 @@ impl PreflightContext {
         self.main_observation().ticket.site.as_deref()
     }
 
-    /// `None` unless the site's own agent was queried.
+    /// Returns the view of `site`'s own agent, or `None` if the drill has not queried that agent.
     pub(super) fn observation_from(&self, site: &str) -> Option<&MemberObservation> {
         self.observations.iter().find(|s| s.status.member == site)
     }
@@ -125,8 +125,8 @@ fn check_quorum(context: &PreflightContext) -> Vec<Check> {
     let reported = s.findings.iter().find(|f| f.cause == Cause::NoMajority).cloned();
     let finding = reported.or_else(|| {
         let takes_part = s.quorate && s.participation == Participation::Active;
-        let standing = (!takes_part).then(|| format!("{} ({})", s.summary, s.participation));
-        let text = context.linearizable_read_error.clone().or(standing)?;
+        let inactive_reason = (!takes_part).then(|| format!("{} ({})", s.summary, s.participation));
+        let text = context.linearizable_read_error.clone().or(inactive_reason)?;
         Some(Finding::new(Severity::Unknown, Cause::NoMajority, text, Tierce::Sites))
     });
     let leader = s.leader.as_deref().unwrap_or("nobody");
@@ -143,8 +143,9 @@ fn check_members(context: &PreflightContext) -> Vec<Check> {
     Check::from_findings("members", findings, format!("all {count} members are connected and vote"))
 }
 
-/// Detects the brief disturbances that `tierce status` tolerates. Expired promises are reported by
-/// `check_members`.
+/// Fails if a voter refuses or has not given a promise, or if a member suspects the holder. `tierce
+/// status` tolerates these brief disturbances, but a drill must not start during one. Expired
+/// promises are reported by `check_members`.
 fn check_promises(context: &PreflightContext) -> Vec<Check> {
     let mut faults = Vec::new();
     for observation in &context.observations {
@@ -219,7 +220,8 @@ fn check_ticket_held(context: &PreflightContext) -> Vec<Check> {
     let reported = status.findings.iter().filter(|f| f.ticket.as_ref() == Some(&ticket.name));
     let mut findings: Vec<_> =
         reported.filter(|f| f.severity == Severity::Critical).cloned().collect();
-    // The ticket's view and the holder's own view are newer than the status.
+    // The status has no critical finding, but it may be out of date. So also check the ticket's
+    // state and the holder's resources, which were queried later.
     if findings.is_empty() {
         let show = Tierce::TicketsShow(&ticket.name);
         if ticket.state != TicketState::Held {
@@ -304,7 +306,7 @@ fn check_plan_accepted(context: &PreflightContext) -> Vec<Check> {
     Check::from_findings("plan", plan.refusal.clone(), text)
 }
 
-/// The attribute is the operator's assertion that no client needs the ticket.
+/// Requires `CANARY_ATTRIBUTE`, with which the operator asserts that no client needs the ticket.
 fn check_canary_attribute(context: &PreflightContext) -> Check {
     let ticket = &context.main_observation().ticket;
     let is_mark = |(key, value): (&String, &String)| {

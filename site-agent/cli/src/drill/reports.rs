@@ -1,8 +1,9 @@
 //! Stores drill reports: one directory per drill, with a subdirectory per run named by its start
 //! time.
 //!
-//! The schedule depends on these reports, so a run is recorded before anything moves. Only the last
-//! refused run is kept, because there can be one every hour and they say little.
+//! Due dates are computed from these reports, so a run is recorded before it moves anything. A
+//! refused run is deleted when the next run starts, because refusals can recur every hour and their
+//! reports contain little.
 
 use std::cmp::Reverse;
 use std::fs::{DirBuilder, File};
@@ -25,7 +26,7 @@ use crate::codes;
 use crate::evidence::report::{Report, Verdict};
 use crate::failure::Failure;
 
-/// In UTC, so that the directory names sort chronologically.
+/// A run's directory is named after its start time in UTC, so that the names sort chronologically.
 const RUN_DIR_FORMAT: &str = "%Y-%m-%dT%H-%M-%SZ";
 
 pub(super) struct ReportStore {
@@ -84,7 +85,7 @@ impl ReportStore {
 
     /// Uses mode 0700, because reports contain user names and addresses.
     pub(super) fn create_root(&self) -> std::result::Result<(), Failure> {
-        create_private_dir(&self.root).map_err(|e| self.write_error(&e))
+        create_private_dir(&self.root).map_err(|e| self.unwritable_failure(&e))
     }
 
     pub(super) fn create_run_dir(&self, name: &str) -> std::result::Result<PathBuf, Failure> {
@@ -104,11 +105,11 @@ impl ReportStore {
                 }
             }
         });
-        created.map_err(|e| self.write_error(&e))
+        created.map_err(|e| self.unwritable_failure(&e))
     }
 
-    /// Removes the newest run if it was refused, and old runs so that one more fits within
-    /// `MAX_RUNS`. Removal errors are harmless and ignored.
+    /// Removes the newest run if it was refused, and the oldest runs so that one more fits within
+    /// `MAX_STORED_RUNS`. Removal errors are harmless and ignored.
     fn prune_runs(&self, name: &str) {
         let dirs = self.run_dirs(name);
         let last = dirs.first().filter(|(_, f)| read_run(f).is_some_and(|r| r.is_refused()));
@@ -117,7 +118,7 @@ impl ReportStore {
         }
     }
 
-    pub(super) fn write_error(&self, e: &std::io::Error) -> Failure {
+    pub(super) fn unwritable_failure(&self, e: &std::io::Error) -> Failure {
         let root = self.root.display();
         Failure::new(
             codes::ERROR,

@@ -40,7 +40,7 @@ enum RollbackStep {
     GrantHome,
     /// The ticket is free and the home site is ineligible. Running at the target site is better
     /// than running nowhere.
-    GrantAway,
+    GrantToTarget,
     Wait(String),
     GiveUp(String),
 }
@@ -55,7 +55,7 @@ pub(super) struct Rollback<'a> {
     pub(super) target_site: String,
     pub(super) step_timeout: Duration,
     pub(super) total_timeout: Duration,
-    pub(super) note: String,
+    pub(super) history_note: String,
     pub(super) timeline: &'a Timeline,
 }
 
@@ -94,7 +94,7 @@ fn next_step(view: &TicketView, home: &str, away: &str) -> RollbackStep {
         (TicketState::Free | TicketState::Blocked, None) => match home_obstacle {
             Some("") => RollbackStep::GrantHome,
             _ if view.grant_blockers.get(away).is_some_and(String::is_empty) => {
-                RollbackStep::GrantAway
+                RollbackStep::GrantToTarget
             }
             Some(reason) => {
                 RollbackStep::Wait(format!("nobody holds it: {home} is not eligible: {reason}"))
@@ -177,11 +177,13 @@ impl Rollback<'_> {
         response.is_ok_and(|s| started_at.elapsed() > Duration::from_millis(s.worst_takeover_ms))
     }
 
-    /// Returns the error message, or an empty string on success. The next poll reveals the effect.
+    /// Sends the command for `step`. Returns its error message, or an empty string on success. The
+    /// caller learns the effect from its next read of the ticket.
     async fn execute_step(&self, step: &RollbackStep, socket: &Path, deadline: Instant) -> String {
         let timeout = deadline.saturating_duration_since(Instant::now()).min(self.step_timeout);
         let wait_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        let (name, to, note) = (self.ticket.clone(), self.home_site.clone(), self.note.clone());
+        let (name, to, note) =
+            (self.ticket.clone(), self.home_site.clone(), self.history_note.clone());
         let (request, message) = match step {
             RollbackStep::CancelMove => {
                 (ControlOp::CancelMove { name, note }, "cancelling the handover")
@@ -189,7 +191,7 @@ impl Rollback<'_> {
             RollbackStep::GrantHome => {
                 (ControlOp::Grant { name, to, wait_ms }, "granting the ticket back")
             }
-            RollbackStep::GrantAway => {
+            RollbackStep::GrantToTarget => {
                 let to = self.target_site.clone();
                 (
                     ControlOp::Grant { name, to, wait_ms },
@@ -246,7 +248,10 @@ mod tests {
             matches!(step_for(TicketState::WaitingProof, None, ""), RollbackStep::Wait(_)),
             "no proof is invented"
         );
-        assert_eq!(step_for(TicketState::Free, None, "it has no session"), RollbackStep::GrantAway);
+        assert_eq!(
+            step_for(TicketState::Free, None, "it has no session"),
+            RollbackStep::GrantToTarget
+        );
         let RollbackStep::GiveUp(reason) = step_for(TicketState::Held, Some("rome"), "lag 9 s")
         else {
             panic!("forced")

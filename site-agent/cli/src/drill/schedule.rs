@@ -60,7 +60,7 @@ pub(super) struct Schedule {
 pub(super) struct BlockedPeriod {
     #[serde(rename = "from")]
     pub(super) first_day: Option<Date>,
-    /// Inclusive.
+    /// The period includes this day.
     #[serde(rename = "to")]
     pub(super) last_day: Option<Date>,
     /// An empty list blocks every day of the period.
@@ -80,7 +80,8 @@ pub(super) struct RunHistory {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NextRun {
-    /// `None` if no day within `LOOK_AHEAD` days is free.
+    /// `None` if the schedule and the blocked periods allow no start within
+    /// `SCHEDULE_HORIZON_DAYS`.
     pub(super) due_at: Option<Zoned>,
     pub(super) reason: String,
 }
@@ -115,7 +116,7 @@ impl BlockedPeriod {
     }
 }
 
-/// Falls back to the system time zone.
+/// Returns the time zone that `schedule` names, or the system time zone if it names none.
 pub(super) fn resolve_time_zone(schedule: Option<&Schedule>) -> Result<TimeZone, jiff::Error> {
     match schedule.and_then(|s| s.time_zone.as_deref()) {
         Some(name) => TimeZone::get(name),
@@ -192,7 +193,7 @@ pub(super) fn next_run(
 mod tests {
     use super::*;
 
-    /// A Tuesday.
+    /// The current time in all tests that use `next_run_after`. The day is a Tuesday.
     const NOW: &str = "2026-12-22T11:30:00+01:00[Europe/Paris]";
 
     fn parse_zoned(text: &str) -> Zoned {
@@ -243,7 +244,8 @@ mod tests {
     #[test]
     fn next_run_follows_interval_and_keeps_start_time() {
         let (at, reason) = next_run_after(MONTHLY, &[], Some(13));
-        // 30 days after 9 December is a Friday: the next Tuesday.
+        // 30 days after 9 December is a Friday, which the schedule excludes, so the run moves to
+        // the next Tuesday.
         assert_eq!(at, "01-12 10:00");
         assert!(reason.contains("every 30 days, last on 2026-12-09"), "{reason}");
         assert_eq!(next_run_after("every = '1d'\nat = '10:00'", &[], Some(0)).0, "12-23 10:00");

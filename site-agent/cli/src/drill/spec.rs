@@ -1,5 +1,5 @@
-//! The description of a drill, and its file format. The command line gives the same value (`args`),
-//! so all drills run the same way.
+//! Defines `DrillSpec`, the description of a drill, and its file format. The `args` module builds
+//! the same type from the command line, so both kinds of drill run the same way.
 //!
 //! A key that has no effect at the file's level is an error, like an unknown key, because its
 //! author expects it to do something.
@@ -15,9 +15,9 @@ use tierce_ticket::timing::Profile;
 
 use super::level::DrillLevel;
 use super::limits::{
-    BLOCKED_DAYS_FILE, DEFAULT_ALLOWANCE_MS, DEFAULT_BASELINE, DEFAULT_HOLD,
-    DEFAULT_PROBE_INTERVAL, MAX_HOLD, MAX_NAME_LEN, MAX_TARGETS, MIN_PROBE_INTERVAL, OUTAGE_GRACE,
-    TICKET_POLL_INTERVAL,
+    BLOCKED_DAYS_FILE, DEFAULT_ALLOWED_OVERRUN_MS, DEFAULT_BASELINE_DURATION,
+    DEFAULT_HOLD_DURATION, DEFAULT_PROBE_INTERVAL, MAX_NAME_LEN, MAX_PROBES_OR_OBSERVERS,
+    MAX_WATCH_DURATION, MIN_PROBE_INTERVAL, OUTAGE_GRACE, TICKET_POLL_INTERVAL,
 };
 use super::probe::ProbeTarget;
 use super::schedule::{self, BlockedPeriod, Schedule};
@@ -33,14 +33,15 @@ use tierce_output::lab_run::Fault;
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(super) struct DrillSpec {
-    /// Names the directory of its reports. Defaults to the file's stem.
+    /// The drill's name, which also names the directory of its reports. Defaults to the file name
+    /// without `.toml`.
     #[serde(default)]
     pub(super) name: String,
     /// Free text for the report: the claim that the drill is meant to confirm.
     pub(super) hypothesis: Option<String>,
     pub(super) level: DrillLevel,
     pub(super) ticket: Option<String>,
-    /// For the `plan` level. `None` assumes the loss of each site in turn.
+    /// The site whose loss a `plan` drill assumes. `None` assumes the loss of each site in turn.
     #[serde(rename = "site")]
     pub(super) lost_site: Option<String>,
     #[serde(rename = "to")]
@@ -97,7 +98,7 @@ pub(super) struct AbortLimits {
     /// The longest time for which the service may fail to respond.
     #[serde(rename = "outage")]
     pub(super) max_outage: Option<Span>,
-    /// Counted per probe, over the whole drill.
+    /// The most requests of one probe that may fail during the whole drill.
     #[serde(rename = "errors")]
     pub(super) max_errors: Option<u64>,
     /// Applies to each move separately.
@@ -126,7 +127,7 @@ pub(super) struct LabSettings {
     pub(super) faults: Vec<Fault>,
     /// Makes the timing of the faults reproducible.
     pub(super) seed: Option<u64>,
-    /// Lease times.
+    /// The timing profile, which sets the lease times of the test cluster.
     pub(super) profile: Option<Profile>,
 }
 
@@ -149,7 +150,7 @@ impl BlockedDaysFile {
 
 /// The defaults in `limits` are strings, because clap needs them in that form.
 fn parse_default_duration(text: &str) -> Duration {
-    // A test checks that all defaults parse.
+    // The fallback to zero never applies: a test checks that all defaults parse.
     text.parse::<Span>().map(Duration::from).unwrap_or_default()
 }
 
@@ -216,11 +217,12 @@ impl DrillSpec {
     }
 
     pub(super) fn hold_duration(&self) -> Duration {
-        self.hold.map_or_else(|| parse_default_duration(DEFAULT_HOLD), Duration::from)
+        self.hold.map_or_else(|| parse_default_duration(DEFAULT_HOLD_DURATION), Duration::from)
     }
 
     pub(super) fn baseline_duration(&self) -> Duration {
-        self.baseline.map_or_else(|| parse_default_duration(DEFAULT_BASELINE), Duration::from)
+        self.baseline
+            .map_or_else(|| parse_default_duration(DEFAULT_BASELINE_DURATION), Duration::from)
     }
 
     pub(super) fn probe_interval(&self) -> Duration {
@@ -232,8 +234,10 @@ impl DrillSpec {
         self.abort.move_timeout.map_or(DRILL_MOVE_TIMEOUT, Duration::from)
     }
 
-    pub(super) fn allowance(&self) -> Duration {
-        self.expect.allowance.map_or(Duration::from_millis(DEFAULT_ALLOWANCE_MS), Duration::from)
+    pub(super) fn allowed_overrun(&self) -> Duration {
+        self.expect
+            .allowance
+            .map_or(Duration::from_millis(DEFAULT_ALLOWED_OVERRUN_MS), Duration::from)
     }
 
     /// The outage after which the drill aborts. Without a prediction it defaults to the move
@@ -251,7 +255,8 @@ impl DrillSpec {
         self.probes.iter().cloned().chain(via_resolvers).collect()
     }
 
-    /// Two sampling intervals: the delay with which a change may be detected.
+    /// Returns the largest error of a measured outage. It is two sampling intervals, because the
+    /// start and the end can each be off by one interval.
     pub(super) fn measurement_resolution(&self) -> Duration {
         let probed = self.probes.iter().any(|p| p.site.is_none());
         if probed { self.probe_interval() * 2 } else { TICKET_POLL_INTERVAL * 2 }
@@ -351,10 +356,10 @@ impl DrillSpec {
             let message = format!("{:?} cannot be the name of a directory", self.name);
             errors.push(error_at("name", message, "use up to 64 letters, digits, - and _"));
         }
-        let max = format_duration(MAX_HOLD);
+        let max = format_duration(MAX_WATCH_DURATION);
         for (key, time) in [("hold", self.hold_duration()), ("baseline", self.baseline_duration())]
         {
-            if time > MAX_HOLD {
+            if time > MAX_WATCH_DURATION {
                 errors.push(error_at(
                     key,
                     format!("it is longer than {max}"),
@@ -368,8 +373,10 @@ impl DrillSpec {
         }
         let (probe_count, observer_count) = (self.probe_targets().len(), self.observers.len());
         for (key, count) in [("probes", probe_count), ("observers", observer_count)] {
-            if count > MAX_TARGETS {
-                let message = format!("{count} with their resolvers; the maximum is {MAX_TARGETS}");
+            if count > MAX_PROBES_OR_OBSERVERS {
+                let message = format!(
+                    "{count} with their resolvers; the maximum is {MAX_PROBES_OR_OBSERVERS}"
+                );
                 errors.push(error_at(key, message, "name the few that matter"));
             }
         }
@@ -533,7 +540,7 @@ mod tests {
             (parse_default_duration("100ms"), DRILL_MOVE_TIMEOUT)
         );
         assert!(!drill.unattended && drill.validate().is_empty());
-        for text in [DEFAULT_HOLD, DEFAULT_BASELINE, DEFAULT_PROBE_INTERVAL] {
+        for text in [DEFAULT_HOLD_DURATION, DEFAULT_BASELINE_DURATION, DEFAULT_PROBE_INTERVAL] {
             assert!(!parse_default_duration(text).is_zero(), "{text}");
         }
     }

@@ -1,6 +1,9 @@
-//! `switch-over` (L4) moves a real ticket to another site and back. This file has the scope, the
-//! preflight, the confirmation and the report. The steps are in `switchover`. `canary` (L3) does
-//! the same for a ticket that is marked as a canary. `observe` (L2) leaves out the moves.
+//! Runs the drills that watch a live ticket. `switch-over` (L4) moves the ticket to another site
+//! and back, `canary` (L3) does the same for a ticket marked as a canary, and `observe` (L2) leaves
+//! out the moves.
+//!
+//! This module runs the preflight, asks for confirmation and writes the report. The steps
+//! themselves are in `switchover`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -54,7 +57,8 @@ fn observe_cluster(ctx: &CliContext, drill: &DrillSpec) -> Result<PreflightConte
     }
     if let (Some(to), Some(from)) = (cluster.target_site.clone(), cluster.holder()) {
         let client = first.with_socket(cluster.socket_for_plan(from).to_owned());
-        // The preflight reports a rejected request, such as one for an unknown site.
+        // The error is dropped, because the preflight reports a missing plan and causes such as an
+        // unknown target site.
         cluster.plan = confirm::fetch_plan(&client, drill.ticket(), Some(&to)).ok();
     }
     Ok(cluster)
@@ -66,8 +70,9 @@ pub(super) fn query_member(client: &Client, ticket: &str) -> Result<MemberObserv
     Ok(MemberObservation { socket: client.socket().to_owned(), status, ticket })
 }
 
-/// `fallback_start_ms` is the last start time at the other site, used if the plan has none for the
-/// target. `resolution` is the longest delay that polling adds.
+/// Predicts the outage that the drill will measure for the move in `plan`. If no start has been
+/// timed at the target site, `fallback_start_ms` stands in: the duration of the last start at the
+/// current holder. `resolution` is the longest delay that polling adds.
 pub(super) fn predict_outage(
     plan: &PlanView,
     fallback_start_ms: Option<u64>,
@@ -122,7 +127,8 @@ pub(super) fn preflight_error(drill: &DrillSpec, checks: &[Check]) -> Failure {
     let failed = || checks.iter().filter(|check| !check.passed());
     let failures: Vec<_> =
         failed().map(|check| format!("{}: {}", check.name, check.text())).collect();
-    // Later checks often fail as a consequence of the first.
+    // Suggest only the remedy of the first failed check, because later failures often follow from
+    // it.
     let next = failed().next().map(Check::remedy).cloned().unwrap_or_default();
     Failure::new(
         codes::INVALID_STATE,
@@ -148,11 +154,11 @@ pub(super) fn run(
     }
     let cluster = observe_cluster(ctx, drill)?;
     validate_probe_sites(&cluster, drill)?;
-    let show =
+    let timeline_output =
         if ctx.out.is_machine_readable() { TimelineOutput::Stderr } else { TimelineOutput::Text };
-    let timeline = Timeline::new(show);
+    let timeline = Timeline::new(timeline_output);
     let mut report = create_report(&cluster, drill);
-    // Written now, so that an unwritable path fails before anything moves.
+    // Save the report early, so that an unwritable directory fails before anything moves.
     save_report(&report, options.report_dir.as_deref())?;
     if let Some(scope) = &report.scope {
         timeline.log(EventCategory::Drill, &scope.hypothesis);
@@ -202,7 +208,8 @@ pub(super) fn run(
     })
 }
 
-/// The cluster's metrics use this time to show when the next drill is due.
+/// Records in the cluster that a drill of `ticket` has just passed. The metrics use this time to
+/// show when the next drill is due. A failure is only logged.
 fn record_drill_time(ctx: &CliContext, ticket: &str, home: String, timeline: &Timeline) {
     let now = unix_time().as_secs();
     let request = ControlOp::RecordDrill { name: ticket.to_owned(), site: home, at: now };
@@ -244,7 +251,7 @@ fn create_report(cluster: &PreflightContext, drill: &DrillSpec) -> Report {
         predict_outage(plan, fallback_start_ms, drill.measurement_resolution()).max
     });
     let (predicted, allowed) = match outage {
-        Some(d) => (format_duration(d), format_duration(d + drill.allowance())),
+        Some(d) => (format_duration(d), format_duration(d + drill.allowed_overrun())),
         None => ("unknown".to_owned(), "unknown".to_owned()),
     };
     let hold = format_duration(drill.hold_duration());
@@ -272,8 +279,8 @@ fn create_report(cluster: &PreflightContext, drill: &DrillSpec) -> Report {
     report.verdict = Verdict::Refused;
     "refused: not started yet".clone_into(&mut report.summary);
     report.rerun_command = Tierce::DrillRunTo(&drill.level.as_str(), &drill.ticket(), &to).into();
-    let aim = drill.expectations();
-    (report.name, report.aim) = (aim.name, aim.hypothesis);
+    let expectations = drill.expectations();
+    (report.name, report.aim) = (expectations.name, expectations.hypothesis);
     report
 }
 

@@ -1,9 +1,10 @@
 //! Watches a ticket during a drill. A separate thread queries members and probes, so that printing
 //! or waiting in the drill causes no gap.
 //!
-//! There are two kinds of answer. A site's answer about *itself* is evidence: the resources that it
-//! reports ran when it was asked. The first member's answer about *another* site comes from the
-//! ledger. It shows when the service came back, but proves nothing, because that member may lag.
+//! Members give two kinds of answer. A site's report about *its own* resources is evidence that
+//! they ran when it was asked. For a site that is not polled, the watcher relies on the first
+//! configured member, which answers from the ledger. That answer shows when the service came back,
+//! but is no evidence, because the member's copy of the ledger may lag.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -42,11 +43,13 @@ struct RunningStreak {
 pub(super) struct WatchConfig {
     pub(super) ticket: String,
     pub(super) sites: Vec<String>,
-    /// Only the first member is trusted for reports about unwatched sites.
+    /// The members to poll. For a site that is not among them, only the first member's reports are
+    /// used.
     pub(super) members: Vec<WatchedMember>,
     pub(super) probes: Vec<ProbeTarget>,
     pub(super) probe_interval: Duration,
-    /// The service started under this term before the drill, so no start report is expected for it.
+    /// The ticket's term when the drill began. The service already runs under this term, so the
+    /// watcher does not wait for a report of its start.
     pub(super) initial_term: u64,
 }
 
@@ -59,7 +62,7 @@ struct SourceStats {
     /// Excludes requests that are still in flight.
     failed: u64,
     last_error: Option<String>,
-    /// Reset by every failed request.
+    /// When the current unbroken series of successful probes began. A failed probe clears it.
     responding_since: Option<MonotonicTime>,
     /// One entry per unbroken series of responses. Each new response extends the entry.
     uptime_spans: Vec<ServiceResponse>,
@@ -92,8 +95,8 @@ struct ServiceLocation {
 }
 
 impl WatchConfig {
-    /// Infers from one member's view where the service runs. `previous_term` is used if that site
-    /// still runs resources but no longer holds the ticket.
+    /// Infers from one member's view where the service runs. If that member still runs resources
+    /// but no longer holds the ticket, they are attributed to `previous_term`.
     fn locate_service(
         &self,
         member: usize,
@@ -219,8 +222,9 @@ impl Observations {
         let started_at = streak.filter(|s| s.term == r.term).map_or(received_at, |s| s.started_at);
         self.streaks[member] = Some(RunningStreak { term: r.term, started_at });
         let n = self.member_stats[member].sent;
-        // The service is known to have run when the request was sent, but not before the first
-        // response of this streak.
+        // A response proves only that the service ran at some moment between request and response.
+        // So claim the shortest span: from the streak's first response to the sending of this
+        // request.
         let sample = ServiceResponse {
             request_number: n,
             site: r.site_index,
@@ -276,7 +280,7 @@ impl Observations {
         }
     }
 
-    /// As reported by the first member.
+    /// The ticket's latest state, as reported by the first member in `WatchConfig::members`.
     pub(super) fn latest_ticket(&self) -> Option<&TicketView> {
         self.latest_ticket.as_ref()
     }
@@ -291,7 +295,8 @@ impl Observations {
         self.serving_samples.last().copied()
     }
 
-    /// Measured by the service probes, or from the members' responses if there are none.
+    /// Returns the longest gap in the responses of any service probe. Without such a probe, it uses
+    /// the members' reports that the service runs.
     pub(super) fn longest_outage(&self, from: MonotonicTime, to: MonotonicTime) -> Duration {
         let longest_gap = |answers: &[ServiceResponse]| analysis::longest_gap(answers, from, to);
         let probed = self
@@ -302,7 +307,8 @@ impl Observations {
         probed.unwrap_or_else(|| longest_gap(&self.serving_samples))
     }
 
-    /// Uses the service probe that has been silent longest, or the members if there is none.
+    /// Returns the longest time for which any service probe has now been unanswered. Without such a
+    /// probe, it returns the time since a member last reported the service as running.
     pub(super) fn time_since_last_response(&self) -> Duration {
         let silence = |answers: &[ServiceResponse]| {
             MonotonicTime::now()
@@ -316,12 +322,13 @@ impl Observations {
         probed.unwrap_or_else(|| silence(&self.serving_samples))
     }
 
-    pub(super) fn self_reported_lanes(&self) -> Vec<InstanceSpan> {
+    pub(super) fn self_reported_instances(&self) -> Vec<InstanceSpan> {
         analysis::instance_spans(&self.self_reported_spans)
     }
 
-    /// The self-reported lanes, plus those of unwatched sites as the first member reported them.
-    pub(super) fn display_lanes(&self) -> Vec<InstanceSpan> {
+    /// Returns the periods in which the service ran at each site. For sites that are not polled
+    /// they come from the ledger, so they are fit for display but are no evidence of an overlap.
+    pub(super) fn all_instances(&self) -> Vec<InstanceSpan> {
         let indirect = self.serving_samples.iter().filter(|h| !self.is_watched(h.site));
         analysis::instance_spans(self.self_reported_spans.iter().chain(indirect))
     }
@@ -334,13 +341,13 @@ impl Observations {
     /// Returns how long the service ran at two sites, and how many responses carried a superseded
     /// term.
     pub(super) fn overlap_and_stale_count(&self) -> (Duration, usize) {
-        let lanes = self.self_reported_lanes();
+        let instances = self.self_reported_instances();
         let by_site =
             (0..self.config.probes.len()).filter(|i| self.config.probe_site_index(*i).is_some());
         let probed =
             analysis::instance_spans(by_site.flat_map(|i| &self.probe_stats[i].uptime_spans));
-        let overlap = analysis::total_overlap(&lanes).max(analysis::total_overlap(&probed));
-        (overlap, analysis::count_stale_responses(&lanes, &self.self_reported_spans))
+        let overlap = analysis::total_overlap(&instances).max(analysis::total_overlap(&probed));
+        (overlap, analysis::count_stale_responses(&instances, &self.self_reported_spans))
     }
 
     /// Counts the sites' reports about themselves and the successful probes.
@@ -353,12 +360,13 @@ impl Observations {
         self.config.service_probe_indices().map(|i| self.probe_stats[i].failed).max().unwrap_or(0)
     }
 
-    /// Samples are dropped once `MAX_ANSWERS` are stored.
+    /// Counts the responses that were not stored because their list had reached `MAX_SAMPLES`.
     pub(super) fn dropped_samples(&self) -> u64 {
         self.dropped_samples
     }
 
-    /// Taken from the first service probe, or from the members if there is none.
+    /// Returns when the first service probe was answered. Without such a probe, it returns when
+    /// members reported the service as running.
     pub(super) fn response_times(&self) -> Vec<MonotonicTime> {
         let probe =
             self.config.service_probe_indices().next().map(|i| &self.probe_stats[i].responses);
@@ -444,7 +452,7 @@ impl Watcher {
 
 fn skipping_interval(period: Duration) -> Interval {
     let mut ticks = interval(period);
-    // A burst of catch-up polls would hide a gap.
+    // Skip missed ticks, because a burst of catch-up polls would hide a gap in the responses.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     ticks
 }
@@ -566,7 +574,8 @@ mod tests {
     #[test]
     fn unwatched_site_counts_as_running_after_reported_start() {
         let p = watch_config(&[Some(0)]);
-        let mut at_rome = ticket_view("held", "rome", 9, Some("stopped")); // The resource state is that of paris.
+        // paris answers, so "stopped" is the state of its own resource, not of rome's.
+        let mut at_rome = ticket_view("held", "rome", 9, Some("stopped"));
         assert_eq!(p.locate_service(0, &at_rome, None), None, "granted is not started");
         at_rome.starts.insert("rome".to_owned(), StartView { term: 9, took_ms: None });
         assert_eq!(p.locate_service(0, &at_rome, None), None, "failed");
@@ -589,7 +598,7 @@ mod tests {
     }
 
     #[test]
-    fn stop_ends_lane_and_concurrent_lanes_overlap() {
+    fn stop_ends_instance_and_concurrent_instances_overlap() {
         let mut observations = Observations::new(watch_config(&[Some(0), Some(1)]));
         let mut record = |member, at: u64, view: TicketView| {
             observations.record_member_response(
@@ -609,8 +618,8 @@ mod tests {
             observations.longest_outage(MonotonicTime(0), MonotonicTime(81 * NANOS_PER_MS)),
             Duration::from_millis(40)
         );
-        let lanes = observations.self_reported_lanes();
-        assert_eq!((lanes.len(), lanes[0].end), (2, MonotonicTime(20 * NANOS_PER_MS)));
+        let instances = observations.self_reported_instances();
+        assert_eq!((instances.len(), instances[0].end), (2, MonotonicTime(20 * NANOS_PER_MS)));
         let mut record = |member, at: u64, view: TicketView| {
             observations.record_member_response(
                 member,
@@ -649,7 +658,7 @@ mod tests {
             MonotonicTime(41 * NANOS_PER_MS),
             Ok(ticket_view("held", "paris", 7, Some("running"))),
         );
-        assert_eq!(observations.self_reported_lanes().len(), 2);
+        assert_eq!(observations.self_reported_instances().len(), 2);
         let stats = &observations.probe_reports(&["paris".to_owned()])[0];
         assert_eq!((stats.sent, stats.answered), (3, 2));
         assert_eq!(stats.last_error.as_deref(), Some("gone"));

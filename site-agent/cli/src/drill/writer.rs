@@ -1,8 +1,9 @@
 //! Measures the RPO with numbered writes to the real service, using the operator's write and read
 //! commands.
 //!
-//! The numbers begin with the time in milliseconds, and at most one is used per millisecond. So the
-//! rows of an earlier drill cannot hide a loss.
+//! The first number is the current Unix time in milliseconds, and at most one number is used per
+//! millisecond. Two drills therefore never use the same number, so a row left by an earlier drill
+//! cannot be mistaken for a write that was lost.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -11,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tierce_sys::clock::unix_time;
-use tierce_sys::process::Runner;
+use tierce_sys::process::ProgramRunner;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -135,10 +136,11 @@ async fn run_shell(
 ) -> Result<String, CommandError> {
     let mut command = Command::new("sh");
     command.args(["-c", script]).env(env_var.0, env_var.1.to_string());
-    let out = Runner::new(timeout).output(&mut command).await.map_err(|e| match e.kind() {
-        ErrorKind::TimedOut => CommandError::Timeout(timeout),
-        _ => CommandError::Io(e),
-    })?;
+    let out =
+        ProgramRunner::new(timeout).output(&mut command).await.map_err(|e| match e.kind() {
+            ErrorKind::TimedOut => CommandError::Timeout(timeout),
+            _ => CommandError::Io(e),
+        })?;
     if out.status.success() {
         return Ok(String::from_utf8_lossy(&out.stdout).into_owned());
     }

@@ -1,7 +1,7 @@
 //! Lets one evacuation run at a time, in the whole cluster.
 //!
-//! A command writes a record of its own, and then reads the ledger. Of two commands, at least
-//! one sees the other's record, and gives way.
+//! Each command first writes its own lock record to the ledger, and then reads all records. If two
+//! commands race, at least one of them sees the other's record and gives up.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -55,7 +55,7 @@ impl<'a> EvacuationLock<'a> {
         let nanos = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let record = EvacuationView {
             site: status.member.clone(),
-            // Many JSON readers round larger integers.
+            // Keep the id below 2^53, because many JSON readers round larger integers.
             id: (nanos as u64 ^ (u64::from(std::process::id()) << 31)) % (1 << 53),
             text: format!("{description}, since {}", format_utc(now)),
         };

@@ -1,7 +1,8 @@
-//! `tierce sites evacuate` and `failback`: move the tickets of a site away in their order, or back.
+//! `tierce sites evacuate` moves a site's tickets away in the configured order, and `tierce sites
+//! failback` moves them back.
 //!
-//! An evacuation is a series of ordinary moves, and the agents finish each of them on their own. So
-//! this command may die at any time. The ledger has all that the next one needs (decision 0042).
+//! It is safe to kill either command at any time. It only requests ordinary moves, which the agents
+//! finish on their own, and the ledger holds all the state that a rerun needs (decision 0042).
 
 mod lock;
 mod plan;
@@ -135,7 +136,8 @@ fn ensure_not_refused(plan: &EvacuationPlan) -> Result<(), Failure> {
 }
 
 /// The first SIGINT or SIGTERM stops the run after the current step, and the second exits
-/// immediately. SIGHUP is blocked, because the operator's connection may use an address that moves.
+/// immediately. SIGHUP is blocked, because moving a service address may cut the operator's own SSH
+/// connection.
 fn spawn_signal_handler() {
     let stop_signals = Signal::SIGINT | Signal::SIGTERM;
     if (stop_signals | SigSet::from(Signal::SIGHUP)).thread_block().is_err() {
@@ -203,8 +205,13 @@ impl Evacuation<'_> {
         let plan_move =
             &|ticket: &str, to: &str| confirm::fetch_plan(self.client, ticket, Some(to));
         let pause_ms = elapsed_ms(started_at);
-        let plan = Planner { selection: self.selection, status: &status, pause_ms, plan_move }
-            .build_plan()?;
+        let plan = Planner {
+            selection: self.selection,
+            status: &status,
+            pause_between_steps_ms: pause_ms,
+            plan_move,
+        }
+        .build_plan()?;
         Ok((status, plan))
     }
 

@@ -50,7 +50,8 @@ impl TicketSelection {
     }
 }
 
-/// Ordered from most to least reliable, so a combined estimate takes the maximum.
+/// The source of a time estimate. The variants are ordered from most to least reliable, so `max`
+/// gives the basis of a combined estimate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum EstimateBasis {
@@ -65,7 +66,8 @@ pub(super) enum EstimateBasis {
     Unknown,
 }
 
-/// The two bounds are equal unless a measurement is missing.
+/// A predicted duration as a range. The bounds are equal unless a measurement is missing, and
+/// `high_ms` is `None` if there is no upper bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct TimeEstimate {
     pub(super) basis: EstimateBasis,
@@ -130,7 +132,8 @@ pub(super) struct EvacuationPlan {
     /// The moves of one step run at the same time.
     pub(super) steps: Vec<Vec<PlannedMove>>,
     pub(super) predicted: TimeEstimate,
-    /// The site's new state: `normal` before the first move, or `outage` after the last.
+    /// The state that the run declares for the site. A failback declares `normal` before its first
+    /// move, and an evacuation declares `outage` after its last.
     #[serde(rename = "declares")]
     pub(super) new_site_state: Option<SiteState>,
     /// An evacuation marks these tickets as evacuated. A failback clears the marks.
@@ -144,7 +147,7 @@ pub(super) struct EvacuationPlan {
     pub(super) undo_command: String,
 }
 
-/// Sums the slowest move of each step, plus `pause_ms` between consecutive steps.
+/// Sums the slowest move of each step, plus `pause_between_steps_ms` between consecutive steps.
 pub(super) fn estimate_total_time(steps: &[Vec<PlannedMove>], pause_ms: u64) -> TimeEstimate {
     let pauses = TimeEstimate::exact(
         EstimateBasis::Measured,
@@ -165,7 +168,7 @@ pub(super) struct Planner<'a> {
     pub(super) selection: &'a TicketSelection,
     pub(super) status: &'a StatusView,
     /// Duration of the status query between two steps.
-    pub(super) pause_ms: u64,
+    pub(super) pause_between_steps_ms: u64,
     /// Fetches the agent's plan, given a ticket name and a destination site.
     pub(super) plan_move: &'a dyn Fn(&str, &str) -> Result<PlanView, Failure>,
 }
@@ -185,7 +188,8 @@ impl Planner<'_> {
             affected.iter().partition(|t| is_at_site(t) != *is_failback);
 
         let mut refused: Vec<_> = moving.iter().filter_map(|t| self.immovable_reason(t)).collect();
-        // After an interrupted run, a ticket may have arrived without running yet.
+        // Tickets that stay must be running if a moving ticket is ordered after them. The same goes
+        // for tickets that an interrupted run has already moved, because they may not have started.
         let prerequisites =
             moving.iter().filter_map(|t| self.ticket_order(t)).flat_map(|order| &order.after);
         let prerequisites: Vec<_> =
@@ -233,7 +237,7 @@ impl Planner<'_> {
         };
         Ok(EvacuationPlan {
             command: self.selection.to_command_line(),
-            predicted: estimate_total_time(&steps, self.pause_ms),
+            predicted: estimate_total_time(&steps, self.pause_between_steps_ms),
             steps,
             new_site_state: declares_outage
                 .then_some(SiteState::Outage)
@@ -307,8 +311,9 @@ impl Planner<'_> {
             for t in group {
                 let (plan, from) =
                     ((self.plan_move)(&t.name, to)?, t.site.clone().unwrap_or_default());
-                // A declared outage masks all other refusals. The run plans again after it has
-                // ended the outage.
+                // While the site is declared `outage`, every move to it is refused for that reason
+                // alone. So a failback ignores refusals here, and plans again after it has ended
+                // the outage.
                 if let Some(reason) = plan.refusal.as_ref().filter(|_| !self.ends_outage()) {
                     reasons.push(format!("{} to {to}: {reason}", t.name));
                     continue 'sites;
@@ -329,7 +334,7 @@ impl Planner<'_> {
         Ok(Vec::new())
     }
 
-    /// In order of preference.
+    /// Returns the sites that the ticket may move to, most preferred first.
     fn candidate_sites<'t>(&'t self, t: &'t TicketView) -> Vec<&'t String> {
         let TicketSelection { site, destination: to, is_failback, .. } = self.selection;
         if let Some(named) = is_failback.then_some(site).or(to.as_ref()) {
@@ -437,7 +442,8 @@ mod tests {
         }
     }
 
-    /// Oslo refuses t1, and no start was ever measured.
+    /// Plans the evacuation of paris with a stub agent, for which oslo refuses the ticket t1 and no
+    /// start has been measured.
     fn plan_evacuation(status: &StatusView) -> EvacuationPlan {
         let selection = &TicketSelection { site: "paris".into(), ..TicketSelection::default() };
         let plan_move = &|ticket: &str, to: &str| {
@@ -448,7 +454,7 @@ mod tests {
                 ..PlanView::default()
             })
         };
-        Planner { selection, status, pause_ms: 1, plan_move }.build_plan().unwrap()
+        Planner { selection, status, pause_between_steps_ms: 1, plan_move }.build_plan().unwrap()
     }
 
     #[test]

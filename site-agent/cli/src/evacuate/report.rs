@@ -23,7 +23,7 @@ pub(super) struct EvacuationReport {
     pub(super) moves: BTreeMap<String, MoveOutcome>,
     /// The holder of each ticket at the end. Empty if the ledger could not be read.
     pub(super) holders: BTreeMap<String, Option<String>>,
-    /// From the beginning of the first move to the end of the last.
+    /// The time from the beginning of the first move to the end of the last.
     pub(super) took_ms: u64,
     /// Set if the run stopped early. Flattened, so that the JSON has the same error fields as that
     /// of any other command.

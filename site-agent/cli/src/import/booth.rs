@@ -21,7 +21,7 @@ use self::parser::{BoothConf, BoothTicket, Entry, Section};
 use self::values::{Prerequisite, split_words};
 use super::config_writer::ConfigWriter;
 use super::{
-    Conversion, FailoverTimes, ImportNote, OutputArgs, TicketComparison, dropped_comments_note,
+    Conversion, ConversionNote, FailoverTimes, OutputArgs, TicketComparison, dropped_comments_note,
     invalid_input_error, profile_parser, read_input, usage_error, validate_generated_config,
 };
 use crate::CliContext;
@@ -92,13 +92,13 @@ fn convert(text: &str, args: &BoothArgs) -> Result<Conversion, Failure> {
     };
     let output = import.render_config();
     validate_generated_config(&output)?;
-    let mut notes: Vec<ImportNote> =
+    let mut notes: Vec<ConversionNote> =
         file.entries.iter().map(|e| import.note_for_entry(e)).collect();
     notes.extend(import.general_notes());
-    notes.extend(
-        slower_warning
-            .map(|message| ImportNote::new(None, "profile", DiagnosticLevel::Warning, message)),
-    );
+    notes
+        .extend(slower_warning.map(|message| {
+            ConversionNote::new(None, "profile", DiagnosticLevel::Warning, message)
+        }));
     let tickets: Vec<TicketComparison> =
         file.tickets.iter().map(|t| import.compare_times(t)).collect();
     notes.extend(partition_tolerance_warning(&tickets, profile));
@@ -109,7 +109,7 @@ fn convert(text: &str, args: &BoothArgs) -> Result<Conversion, Failure> {
 struct Member<'a> {
     entry: &'a Entry,
     name: String,
-    /// Generated names look like "site-2".
+    /// True if no name was found for the member, so it got a numbered one such as "site-2".
     has_generated_name: bool,
 }
 
@@ -135,7 +135,7 @@ fn name_members<'a>(
         if let Err(e) = name.parse::<MemberName>() {
             return Err(usage_error(
                 "booth",
-                format!("--name: {name:?} is refused: {}", e.why),
+                format!("--name: {name:?} is refused: {}", e.reason),
                 remedy!("use {}", e.allowed),
             ));
         }
@@ -261,7 +261,7 @@ fn load_stop_times(cib: Option<&Path>) -> Result<BTreeMap<String, Duration>, Fai
 fn partition_tolerance_warning(
     tickets: &[TicketComparison],
     profile: Profile,
-) -> Option<ImportNote> {
+) -> Option<ConversionNote> {
     let cut = |times: &FailoverTimes| times.tolerated_partition.unwrap_or(Duration::MAX);
     let sooner = tickets.iter().filter(|t| cut(&t.after) < cut(&t.before));
     let names: Vec<&str> = sooner.map(|t| t.name.as_str()).collect();
@@ -276,11 +276,12 @@ fn partition_tolerance_warning(
         names.join(", ")
     );
     (!names.is_empty())
-        .then(|| ImportNote::new(None, "longest cut", DiagnosticLevel::Warning, message))
+        .then(|| ConversionNote::new(None, "longest cut", DiagnosticLevel::Warning, message))
 }
 
-/// The stop time implied by `acquire-after`. Other booth members may consider a lease expired up to
-/// one renewal early, so Tierce's export adds a renewal, which is subtracted here.
+/// Returns the time that `acquire-after` leaves for stopping the resources. Tierce's export adds
+/// one renewal interval to that key as a safety margin, so the interval is subtracted again if
+/// `is_exported`.
 fn booth_stop_time(ticket: &BoothTicket, is_exported: bool) -> Duration {
     let renewal = if is_exported { ticket.renewal_interval() } else { Duration::ZERO };
     ticket.acquire_after.saturating_sub(renewal)
@@ -293,7 +294,8 @@ struct BoothImport<'a> {
     local_index: usize,
     profile: Profile,
     timing: Timing,
-    /// Keyed by ticket. Empty without `--cib`.
+    /// The time that each ticket's resources need to stop, according to the CIB. Empty without
+    /// `--cib`.
     cib_stop_times: BTreeMap<String, Duration>,
 }
 
@@ -320,8 +322,9 @@ impl BoothImport<'_> {
         self.members.len() == 2 && self.members.iter().all(|m| m.entry.key == "site")
     }
 
-    /// Manual tickets of two sites keep running through a partition. Under a cluster manager,
-    /// either all tickets do so or none does.
+    /// True if the ticket gets `loss-policy = "freeze"`, which keeps it running through a partition
+    /// as in booth. This applies to the manual tickets of a two-site cluster. Under a cluster
+    /// manager, either all tickets freeze or none does, so all must be manual.
     fn uses_freeze_policy(&self, ticket: &BoothTicket) -> bool {
         let all_manual = self.conf.tickets.iter().all(|t| t.is_manual);
         self.is_two_site_cluster()

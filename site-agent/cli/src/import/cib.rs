@@ -17,7 +17,7 @@ use tierce_ticket::ids::TicketName;
 use tierce_ticket::timing::{Profile, format_exact_duration};
 
 use super::config_writer::ConfigWriter;
-use super::{Conversion, ImportNote, OutputArgs, profile_parser, suggest_timing_for_stop};
+use super::{Conversion, ConversionNote, OutputArgs, profile_parser, suggest_timing_for_stop};
 use crate::CliContext;
 use crate::cib::load_file;
 use crate::codes::Exit;
@@ -45,8 +45,9 @@ fn convert(doc: &Document, profile: Option<&str>) -> Conversion {
     let ids = IdIndex::new(doc);
     let all_resources = top_level_resources(doc, &ids);
     let mut conversion = Conversion::default();
-    for Constraint { element, spec: says } in &parse_constraints(doc, &ids) {
-        let ConstraintSpec::Ticket { target: subject, ticket, loss_policy } = says else {
+    for Constraint { element, spec: constraint_spec } in &parse_constraints(doc, &ids) {
+        let ConstraintSpec::Ticket { target: subject, ticket, loss_policy } = constraint_spec
+        else {
             continue;
         };
         let names = constrained_resources(subject, &all_resources, &ids);
@@ -64,19 +65,19 @@ fn convert(doc: &Document, profile: Option<&str>) -> Conversion {
         };
         let message = format!("{ticket}: {} depends on it; {policy}", names.join(", "));
         let (line, id) = (element.line() as usize, element.id().unwrap_or_default());
-        conversion.notes.push(ImportNote::new(line, id, level, message));
+        conversion.notes.push(ConversionNote::new(line, id, level, message));
     }
     let mut output = ConfigWriter::default();
-    for (name, TicketTeardown { resources, max_duration: time, has_cycle: in_a_ring }) in
+    for (name, TicketTeardown { resources, max_duration: time, has_cycle: has_order_cycle }) in
         ticket_teardowns(doc)
     {
         let mut add_note =
-            |level, message| conversion.notes.push(ImportNote::new(None, name, level, message));
+            |level, message| conversion.notes.push(ConversionNote::new(None, name, level, message));
         if let Err(e) = name.parse::<TicketName>() {
-            add_note(Warning, format!("left out: {}; use {}", e.why, e.allowed));
+            add_note(Warning, format!("left out: {}; use {}", e.reason, e.allowed));
             continue;
         }
-        let derivation = if in_a_ring {
+        let derivation = if has_order_cycle {
             "the sum of all its stops and demotions, because the order constraints form a cycle"
         } else {
             "the longest chain of stops and demotions, counting a missing or zero timeout as 20 s"
@@ -120,13 +121,14 @@ fn convert(doc: &Document, profile: Option<&str>) -> Conversion {
     }
     if conversion.notes.is_empty() {
         let message = "nothing depends on a ticket: there is no rsc_ticket constraint";
-        conversion.notes.push(ImportNote::new(None, "rsc_ticket", Warning, message.to_owned()));
+        conversion.notes.push(ConversionNote::new(None, "rsc_ticket", Warning, message.to_owned()));
     }
     conversion.text = output.into_string();
     conversion
 }
 
-/// Resolves tags and templates, and returns the top-level resources that contain a match.
+/// Returns the ids of the top-level resources that are, or contain, a resource that the constraint
+/// names directly, by tag or by template.
 fn constrained_resources<'a>(
     subject: &ConstraintTarget<'a>,
     all_resources: &[Resource<'a>],
@@ -134,7 +136,8 @@ fn constrained_resources<'a>(
 ) -> Vec<&'a str> {
     let members: Vec<&str> = match subject {
         ConstraintTarget::Single(role) => vec![role.id],
-        // Only locations have patterns.
+        // Only location constraints can have a pattern, so this does not occur for a ticket
+        // constraint.
         ConstraintTarget::Pattern(_) => Vec::new(),
         ConstraintTarget::Sets(sets) => sets.iter().flat_map(|set| set.members.clone()).collect(),
     };

@@ -16,7 +16,7 @@ use self::conf::{ConfError, CorosyncConf, Entry};
 use self::nodes::{Node, resolve_nodes};
 use super::config_writer::ConfigWriter;
 use super::{
-    Conversion, ImportNote, OutputArgs, dropped_comments_note, invalid_input_error, read_input,
+    Conversion, ConversionNote, OutputArgs, dropped_comments_note, invalid_input_error, read_input,
     usage_error,
 };
 use crate::CliContext;
@@ -85,13 +85,13 @@ fn convert(text: &str, args: &CorosyncArgs) -> Result<(Conversion, NodeSettings)
     })?;
     let has_nodelist = !conf.entries_by_section("nodelist.node").is_empty();
     let times = timing::compare_timings(&conf, nodes.len(), has_nodelist, file.ring_timing());
-    let mut notes: Vec<ImportNote> = conf
+    let mut notes: Vec<ConversionNote> = conf
         .entries
         .iter()
         .map(|e| {
             let (level, message) = import.explain_entry(e);
             let key = format!("{}.{}", e.section, e.key);
-            ImportNote::new(e.line, key.trim_start_matches('.'), level, message)
+            ConversionNote::new(e.line, key.trim_start_matches('.'), level, message)
         })
         .collect();
     let key = format!(
@@ -99,7 +99,7 @@ fn convert(text: &str, args: &CorosyncArgs) -> Result<(Conversion, NodeSettings)
         Verb::Init,
         Verb::Join
     );
-    notes.push(ImportNote::new(None, "keys", Info, key));
+    notes.push(ConversionNote::new(None, "keys", Info, key));
     notes.extend(import.missing_key_warnings());
     notes.extend(dropped_comments_note(text));
     Ok((Conversion { text: output, notes, timings: times, ..Conversion::default() }, file))
@@ -115,7 +115,8 @@ impl CorosyncImport<'_> {
         self.nodes.iter().map(|node| node.votes).sum()
     }
 
-    /// With more nodes, corosync ignores `two_node`.
+    /// True if `two_node` is set and there are exactly two nodes with one vote each. With more
+    /// nodes, corosync ignores the option.
     fn is_two_node(&self) -> bool {
         let single = self.nodes.iter().all(|node| node.votes == 1);
         self.conf.is_quorum_option_set("two_node") && self.nodes.len() == 2 && single
@@ -128,7 +129,7 @@ impl CorosyncImport<'_> {
         self.is_two_node() || self.conf.is_quorum_option_set("auto_tie_breaker") || device
     }
 
-    fn missing_key_warnings(&self) -> Vec<ImportNote> {
+    fn missing_key_warnings(&self) -> Vec<ConversionNote> {
         let has_node_ids =
             self.conf.entries.iter().any(|e| e.section == "nodelist.node" && e.key == "nodeid");
         let derived_id =
@@ -147,7 +148,7 @@ impl CorosyncImport<'_> {
         ]
         .into_iter()
         .filter(|(applies, ..)| *applies)
-        .map(|(_, key, message)| ImportNote::new(None, key, Warning, message))
+        .map(|(_, key, message)| ConversionNote::new(None, key, Warning, message))
         .collect()
     }
 

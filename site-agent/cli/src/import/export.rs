@@ -1,10 +1,13 @@
 //! Converts agent.toml to a booth.conf, to go back to booth.
 //!
-//! The exported times are on the safe side. `expire` is at least one promise. Other booth members
-//! hear of renewals late, so they may consider a lease over one renewal before its holder does, and
-//! the holder still has to stop. So `acquire-after` is one renewal plus the stop budget. One of the
-//! times is not a whole number of seconds, because booth would otherwise round the rest of a lease
-//! down to seconds.
+//! The exported times err on the safe side:
+//!
+//! - `expire` is at least as long as Tierce's promise.
+//! - `acquire-after` is one renewal interval plus the stop budget. Other booth members hear of
+//!   renewals late, so they may consider a lease over one interval before its holder does, and the
+//!   holder then still has to stop.
+//! - Either `expire` or `timeout` is not a whole number of seconds, because booth would otherwise
+//!   round the remaining time of a lease down to seconds.
 
 use std::path::Path;
 use std::time::Duration;
@@ -17,16 +20,17 @@ use tierce_ticket::timing::{Timing, format_exact_duration};
 
 use super::booth::parser::BoothConf;
 use super::config_writer::ConfigWriter;
-use super::{Conversion, FailoverTimes, ImportNote, TicketComparison};
+use super::{Conversion, ConversionNote, FailoverTimes, TicketComparison};
 use crate::CliContext;
 use crate::codes::{self, Exit};
 use crate::failure::Failure;
 
-/// The importer recognizes this line, and then subtracts the renewal from `acquire-after`.
+/// The first line of an exported file. If the importer finds it, it subtracts the renewal interval
+/// that the export added to `acquire-after`.
 pub(super) const EXPORT_HEADER: &str =
     "# Made by `tierce config export booth`: acquire-after is one renewal and the time to stop.";
-/// The minimum that booth accepts.
-const RETRIES: u32 = 3;
+/// The exported value of `retries`, which is the lowest that booth accepts.
+const BOOTH_RETRIES: u32 = 3;
 /// booth rejects longer values.
 const MAX_VALUE_BYTES: usize = 64;
 
@@ -44,7 +48,7 @@ impl BoothTimes {
     fn from_timing(timing: &Timing) -> Self {
         let expire = timing.promise.as_micros().div_ceil(1_000) as u64;
         // booth requires all retries to finish before the next renewal is due.
-        let timeout = (expire / 2 / u64::from(RETRIES + 2)).max(1);
+        let timeout = (expire / 2 / u64::from(BOOTH_RETRIES + 2)).max(1);
         let is_whole_seconds = expire.is_multiple_of(1_000) && timeout.is_multiple_of(1_000);
         Self { expire_ms: expire, timeout_ms: timeout - if is_whole_seconds { 100 } else { 0 } }
     }
@@ -94,12 +98,12 @@ struct BoothExport<'a> {
     config: &'a Config,
     timing: Timing,
     times: BoothTimes,
-    notes: Vec<ImportNote>,
+    notes: Vec<ConversionNote>,
 }
 
 impl BoothExport<'_> {
     fn add_note(&mut self, key: &str, level: DiagnosticLevel, message: impl Into<String>) {
-        self.notes.push(ImportNote::new(None, key, level, message.into()));
+        self.notes.push(ConversionNote::new(None, key, level, message.into()));
     }
 
     fn render_config(&mut self) -> Result<String, Failure> {
@@ -124,7 +128,7 @@ impl BoothExport<'_> {
         output.push_line("ticket=\"__defaults__\"");
         output.push_line(&format!("  expire={}", format_booth_time(self.times.expire_ms)));
         output.push_line(&format!("  timeout={}", format_booth_time(self.times.timeout_ms)));
-        output.push_line(&format!("  retries={RETRIES}"));
+        output.push_line(&format!("  retries={BOOTH_RETRIES}"));
         let expire_note = format!(
             "T = {}; renewed at half that interval",
             format_exact_duration(self.timing.promise)

@@ -1,8 +1,8 @@
 //! `tierce config import` and `tierce config export booth`: convert to Tierce, and back.
 //!
-//! No setting may get lost silently. So each key of the old file gets a [`ImportNote`], which says
-//! what became of it or why it was dropped. Input that the other program refuses is refused here
-//! too, with its line. The new file goes through the agent's checks before it is written.
+//! No setting may get lost silently, so each key of the input gets a `ConversionNote` that says
+//! what became of it. Input that the original program rejects is rejected here too, with its line
+//! number. The booth import also validates its output with the agent's own parser.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -62,7 +62,7 @@ pub(crate) fn import(ctx: &CliContext, command: &ImportCommand) -> Result<Exit, 
 
 /// Explains how one setting of the input was converted, or why it was dropped.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct ImportNote {
+struct ConversionNote {
     /// 1-based. `None` for a note about an absent key or a command-line option.
     line: Option<usize>,
     key: String,
@@ -70,7 +70,7 @@ struct ImportNote {
     message: String,
 }
 
-impl ImportNote {
+impl ConversionNote {
     fn new(
         line: impl Into<Option<usize>>,
         key: &str,
@@ -83,7 +83,8 @@ impl ImportNote {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FailoverTimes {
-    /// From the loss of the holder to the grant elsewhere. `None` if failover is manual.
+    /// The time from the loss of the holder to the grant at another site. `None` if failover is
+    /// manual.
     worst_takeover: Option<Duration>,
     /// The longest partition that moves or stops nothing. `None` means unlimited.
     tolerated_partition: Option<Duration>,
@@ -92,7 +93,10 @@ struct FailoverTimes {
 impl FailoverTimes {
     fn to_json(self) -> Value {
         let ms = |d: Option<Duration>| d.map(|d| d.as_millis() as u64);
-        json!({ "takeoverMs": ms(self.worst_takeover), "longestCutMs": ms(self.tolerated_partition) })
+        json!({
+            "takeoverMs": ms(self.worst_takeover),
+            "longestCutMs": ms(self.tolerated_partition),
+        })
     }
 }
 
@@ -116,7 +120,7 @@ struct TimingComparison {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Conversion {
     text: String,
-    notes: Vec<ImportNote>,
+    notes: Vec<ConversionNote>,
     tickets: Vec<TicketComparison>,
     timings: Vec<TimingComparison>,
 }
@@ -129,7 +133,7 @@ impl Conversion {
             write_new_file(path, &self.text)?;
         }
         if ctx.out.is_machine_readable() {
-            let note = |f: &ImportNote| {
+            let note = |f: &ConversionNote| {
                 json!({
                     "line": f.line,
                     "key": f.key,
@@ -219,11 +223,11 @@ fn format_rounded(time: Duration, round_up: bool) -> String {
 }
 
 /// Returns each distinct note with its line numbers, formatted like "3,7,9 +2".
-fn group_identical_notes(notes: &[ImportNote]) -> Vec<(String, &ImportNote)> {
+fn group_identical_notes(notes: &[ConversionNote]) -> Vec<(String, &ConversionNote)> {
     const MAX_LINE_NUMBERS: usize = 3;
-    let mut groups: Vec<(Vec<usize>, &ImportNote)> = Vec::new();
+    let mut groups: Vec<(Vec<usize>, &ConversionNote)> = Vec::new();
     for note in notes {
-        let same = |f: &ImportNote| f.key == note.key && f.message == note.message;
+        let same = |f: &ConversionNote| f.key == note.key && f.message == note.message;
         match groups.iter_mut().find(|(_, f)| same(f)) {
             Some((lines, _)) => lines.extend(note.line),
             None => groups.push((note.line.into_iter().collect(), note)),
@@ -292,15 +296,16 @@ fn is_blank_or_comment(line: &str) -> bool {
     line.is_empty() || line.starts_with('#')
 }
 
-/// Comments refer to the other program's keys, and would be wrong in the new file.
-fn dropped_comments_note(text: &str) -> Option<ImportNote> {
+/// Returns a note that the input's comments were dropped, if it has any. They refer to the old
+/// program's keys, and would be wrong in the new file.
+fn dropped_comments_note(text: &str) -> Option<ConversionNote> {
     let message = "comments are not copied, because they refer to the old keys; copy by hand those \
          that still apply";
     let has_comments = text.lines().any(|line| line.trim().starts_with('#'));
-    has_comments.then(|| ImportNote::new(None, "#", DiagnosticLevel::Info, message.to_owned()))
+    has_comments.then(|| ConversionNote::new(None, "#", DiagnosticLevel::Info, message.to_owned()))
 }
 
-/// Used for input that the original program rejects too.
+/// Builds the error for an invalid `line` of the input file. `hint` says how to correct it.
 fn invalid_input_error(path: &Path, line: usize, message: &str, hint: &str) -> Failure {
     let file = path.display();
     Failure::new(

@@ -14,7 +14,7 @@ use tierce_sbd::{Disk, admin};
 
 use super::config_writer::ConfigWriter;
 use super::{
-    Conversion, ImportNote, OutputArgs, dropped_comments_note, invalid_input_error,
+    Conversion, ConversionNote, OutputArgs, dropped_comments_note, invalid_input_error,
     is_blank_or_comment, read_input,
 };
 use crate::CliContext;
@@ -85,8 +85,8 @@ fn parse_entries(text: &str) -> Result<Vec<Entry<'_>>, LineError> {
     lines.map(entry).collect()
 }
 
-/// `header_timeout` returns the longest watchdog timeout among the readable disk headers. That
-/// value overrides the file.
+/// Converts the text of sbd's configuration file. `header_timeout` returns the longest watchdog
+/// timeout among the readable disk headers, which overrides `SBD_WATCHDOG_TIMEOUT`.
 fn convert(
     text: &str,
     header_timeout: impl Fn(&[PathBuf]) -> Option<Duration>,
@@ -120,7 +120,7 @@ fn convert(
         let replaced = entries.iter().any(|later| later.key == e.key && later.line > e.line);
         let (level, message) =
             if replaced { (Info, "a later line replaces it") } else { explain_entry(e) };
-        ImportNote::new(e.line, e.key, level, message.to_owned())
+        ConversionNote::new(e.line, e.key, level, message.to_owned())
     };
     let mut notes: Vec<_> = entries.iter().map(to_note).collect();
     let unread = !disks.is_empty() && header.is_none();
@@ -134,7 +134,7 @@ fn convert(
         (true, Info, "promise", check_lease.as_str()),
     ];
     for (_, level, key, message) in general_notes.into_iter().filter(|(applies, ..)| *applies) {
-        notes.push(ImportNote::new(None, key, level, message.to_owned()));
+        notes.push(ConversionNote::new(None, key, level, message.to_owned()));
     }
     notes.extend(dropped_comments_note(text));
     Ok(Conversion { text: output.into_string(), notes, ..Conversion::default() })

@@ -49,10 +49,10 @@ pub(crate) fn test_devices(ctx: &CliContext, socket: &Path) -> Result<Exit, Fail
     let trials = test_fence_devices(socket).map_err(|e| control_failure(&e))?;
     let mut table = Table::new(&["CHECK", "STATE", "DETAIL"]);
     for trial in &trials {
-        let (label, paint) = if trial.passed { ("good", Tone::Good) } else { ("bad", Tone::Bad) };
+        let (label, tone) = if trial.passed { ("good", Tone::Good) } else { ("bad", Tone::Bad) };
         table.push_row(vec![
             trial.subject.to_string().into(),
-            Cell::with_tone(label, paint),
+            Cell::with_tone(label, tone),
             (&trial.detail).into(),
         ]);
         if let Some(device) = trial.working_device() {
@@ -79,9 +79,9 @@ pub(crate) fn format_history(records: &[FencingView], colour: bool) -> String {
     let mut text = String::new();
     for record in records {
         let ended_at = format_utc(UNIX_EPOCH + Duration::from_secs(record.ended_at));
-        let paint = if record.is_proven_dead { Tone::Good } else { Tone::Bad };
+        let tone = if record.is_proven_dead { Tone::Good } else { Tone::Bad };
         let (node, result) = (
-            paint.colourize(&escape_controls(&record.target), colour),
+            tone.colourize(&escape_controls(&record.target), colour),
             escape_controls(&record.result),
         );
         let _ = writeln!(

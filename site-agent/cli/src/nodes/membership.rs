@@ -25,12 +25,12 @@ pub(super) fn run(ctx: &CliContext, socket: &Path) -> Result<Exit, Failure> {
 }
 
 fn format_membership(view: &MembershipView, colour: bool) -> String {
-    let (label, paint) =
+    let (label, tone) =
         if view.quorate { ("quorate", Tone::Good) } else { ("without quorum", Tone::Bad) };
     let mut text = format!(
         "{} is {}: {} ({} of {} votes, {} suffice), ring {}, key {}\n\n",
         escape_controls(&view.node),
-        paint.colourize(label, colour),
+        tone.colourize(label, colour),
         escape_controls(&view.quorum_reason),
         view.present_votes,
         view.expected_votes,

@@ -28,7 +28,7 @@ pub(crate) struct ExplainArgs {
     node: Option<String>,
 }
 
-/// For a group or a clone, explains each member.
+/// Implements `tierce cib explain`. For a group or a clone, it explains each member.
 pub(crate) fn explain(ctx: &CliContext, args: &ExplainArgs) -> Result<Exit, Failure> {
     let (resource, node) = (args.resource.as_str(), args.node.as_ref());
     let (mut doc, name) = args.source.load(ctx)?;
@@ -154,7 +154,9 @@ fn explanation_json(explanation: &Explanation) -> Value {
         "next_role": explanation.next_role,
         "assigned": explanation.assigned_node,
         "verdict": explanation.placement_reason,
-        "promotion": explanation.promotion.map(|(score, reason)| json!({ "score": score, "why": reason })),
+        "promotion": explanation.promotion.map(|(score, reason)| {
+            json!({ "score": score, "why": reason })
+        }),
         "nodes": nodes,
         "actions": actions,
     })

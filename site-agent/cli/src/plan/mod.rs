@@ -104,14 +104,15 @@ pub(crate) fn run(ctx: &CliContext, args: &PlanArgs) -> Result<Exit, Failure> {
 fn show_plan(ctx: &CliContext, args: &PlanArgs) -> Result<Exit, Failure> {
     let (doc, name) = args.source.load(ctx)?;
     let (preamble, outcome) = run_scheduler(doc, &name, &args.options.to_request())?;
-    let held = !preamble.is_empty();
+    let has_fencing_warning = !preamble.is_empty();
     args.options.write_graphs(&outcome)?;
     if ctx.out.is_machine_readable() {
         ctx.out.print_serialized(&render::plan_json(&outcome))?;
     } else {
         ctx.out.print(&(preamble + &render::format_plan(&outcome, args.options.all)))?;
     }
-    let has_work = held || !outcome.changes.is_empty() || !outcome.blocked_actions.is_empty();
+    let has_work =
+        has_fencing_warning || !outcome.changes.is_empty() || !outcome.blocked_actions.is_empty();
     Ok(if args.check && has_work { Exit::Unhealthy(codes::ERROR) } else { Exit::Ok })
 }
 
@@ -170,8 +171,9 @@ fn run_scheduler(
     Ok((preamble, outcome))
 }
 
-/// Gives a bare configuration the status of a fresh cluster, because every node would otherwise
-/// count as lost. Returns true if it did so.
+/// If the CIB has no status, adds one in which all nodes are up, there is quorum, and all tickets
+/// are granted. The scheduler would otherwise treat every node as lost. Returns true if it added a
+/// status.
 fn add_status_if_missing(doc: &mut Document) -> bool {
     let root = doc.root();
     let status = root.child("status");

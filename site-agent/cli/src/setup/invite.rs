@@ -200,8 +200,8 @@ pub(super) fn create_invitation(
     )
 }
 
-/// Prefers this node's address to those of the whole site, because only this node stores the
-/// invitation.
+/// Returns the addresses at which the invited machine can reach this agent. At a site with several
+/// nodes, that is this node's own address if possible, because no other node stores the invitation.
 fn local_agent_addresses(config: &Config) -> Vec<String> {
     let mut addresses =
         config.local_member().map(|member| member.addresses.clone()).unwrap_or_default();

@@ -17,7 +17,7 @@ use super::{
     Credentials, PKI_FILES, SetupBundle, create_parent_dir, ensure_not_joined,
     invite_and_start_agent,
 };
-use super::{create_missing_ring_keys, peer_node_names, service, write_error};
+use super::{create_missing_ring_keys, peer_node_names, service, unwritable_path_failure};
 use crate::codes::{self, Exit};
 use crate::config::load_config;
 use crate::failure::Failure;
@@ -121,7 +121,7 @@ fn set_up_machine(
     }
     create_parent_dir(&path)?;
     let dir = path.parent().filter(|dir| dir.is_dir()).unwrap_or(Path::new("."));
-    tempfile::tempfile_in(dir).map_err(|e| write_error(&path, &e))?;
+    tempfile::tempfile_in(dir).map_err(|e| unwritable_path_failure(&path, &e))?;
 
     eprintln!("asking {}", escape_controls(&invitation.0.addresses.join(", ")));
     let setup = pki::block_on(join::fetch_setup(invitation))?.map_err(|e| pki::join_failure(&e))?;
@@ -160,7 +160,8 @@ fn set_up_machine(
     Ok(exit)
 }
 
-/// Waits until this node shares a CIB with another one, so that the next command can name it.
+/// Waits until the CIB lists both this node and another one, so that the operator's next command
+/// can refer to this node. After `JOIN_TIMEOUT` it only prints a warning.
 fn wait_for_membership(ctx: &CliContext, config: &Config) {
     let Some(local_node) = &config.node else { return };
     let (socket, started) = (node::socket_path(ctx), Instant::now());
@@ -182,12 +183,12 @@ fn invitation_mismatch_error(message: &str, file: &Path) -> Failure {
     Failure::new(codes::INVALID_STATE, message, "nothing was changed", Tierce::ConfigShow, hint)
 }
 
-/// Writes agent.toml, the keys and the certificate. The certificate comes last, so a failed attempt
-/// can be repeated.
+/// Writes agent.toml, the keys and the certificate. The certificate marks the machine as joined, so
+/// it comes last: after a failure, the machine can still join with a new invitation.
 fn install_bundle(path: &Path, has_config: bool, setup: &SetupBundle) -> Result<Config, Failure> {
     let write_file = |path: &Path, bytes: &[u8]| {
         create_parent_dir(path)?;
-        AtomicWrite::durable().write(path, bytes).map_err(|e| write_error(path, &e))
+        AtomicWrite::durable().write(path, bytes).map_err(|e| unwritable_path_failure(path, &e))
     };
     let offered = Config::parse(&setup.config_text, path).map_err(|e| {
         let hint = remedy!("install the same version as the member that made the invitation");

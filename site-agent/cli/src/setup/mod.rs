@@ -1,11 +1,11 @@
-//! `tierce init`, `invite` and `join`: from empty machines to a cluster.
+//! `tierce init`, `invite` and `join`: turn freshly installed machines into a cluster.
 //!
-//! The operator writes one file on the first machine. `init` makes the keys there, starts the
-//! agent and invites the other machines. On each of those, `join` fetches file, keys and
-//! certificate, and starts the daemon.
+//! The operator writes agent.toml on the first machine. There, `init` creates the keys, starts the
+//! agent and invites the other machines. On each of those, `join` fetches agent.toml, the keys and
+//! a certificate, and starts the daemon.
 //!
-//! The key of a site's ring never leaves that site. So the authority invites only the first node
-//! of another site, and that node invites the others.
+//! The key of a site's ring must never leave that site. So the first machine invites only one node
+//! of each other site. That node creates the ring key, and invites the site's remaining nodes.
 
 mod invite;
 mod join;
@@ -28,7 +28,7 @@ use crate::codes::{self, Exit};
 use crate::config::load_config;
 use crate::failure::Failure;
 use crate::limits::DEFAULT_INVITE_TTL;
-use crate::local::{default_config_path, foreign_gates_warning};
+use crate::local::{default_config_path, stale_gates_warning};
 use crate::pki;
 use crate::protection::{check_protection, fail_on_protection_error, missing_bpf_warning};
 
@@ -45,11 +45,13 @@ struct SetupBundle {
 enum Credentials {
     /// A site asks the authority for its certificate, with this join string.
     Site(String),
-    /// A node gets copies: the files of [`PKI_FILES`] where they exist, and the keys of the ring.
+    /// A further node of the inviter's site gets copies of the inviter's [`PKI_FILES`] (`None` for
+    /// a missing file) and ring keys.
     Node { pki_files: [Option<Vec<u8>>; 4], ring_keys: Vec<Vec<u8>> },
 }
 
-/// The certificate is written last, so a directory that contains it is complete.
+/// The files of a PKI directory, in the order in which they are written. The certificate comes
+/// last, so a directory that contains it is complete.
 const PKI_FILES: [&str; 4] = {
     use tierce_link::pki::{CA_FILE, CRL_FILE, KEY_FILE};
     [CA_FILE, CRL_FILE, KEY_FILE, CERT_FILE]
@@ -103,7 +105,7 @@ fn invite_and_start_agent<'a>(
     if let Some(warning) = missing_bpf_warning(&config) {
         eprintln!("warning: {}; {}", warning.message, warning.hint);
     }
-    if let Some((message, hint)) = foreign_gates_warning(&config) {
+    if let Some((message, hint)) = stale_gates_warning(&config) {
         eprintln!("warning: {message}; {hint}");
     }
     let started = if no_start { Ok(false) } else { service::start_agent(path) };
@@ -144,7 +146,7 @@ fn ensure_not_joined(pki: &Path) -> Result<(), Failure> {
     ))
 }
 
-fn write_error(path: &Path, e: &std::io::Error) -> Failure {
+fn unwritable_path_failure(path: &Path, e: &std::io::Error) -> Failure {
     Failure::new(
         codes::ERROR,
         format!("{}: {e}", path.display()),
@@ -159,5 +161,5 @@ fn create_parent_dir(path: &Path) -> Result<(), Failure> {
     use std::os::unix::fs::DirBuilderExt as _;
     let Some(dir) = path.parent() else { return Ok(()) };
     let result = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    result.map_err(|e| write_error(path, &e))
+    result.map_err(|e| unwritable_path_failure(path, &e))
 }

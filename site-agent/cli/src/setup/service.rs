@@ -9,8 +9,8 @@ use crate::codes;
 use crate::failure::Failure;
 use crate::local::DEFAULT_CONFIG_PATH;
 
-/// The packaged service reads only the default configuration path. For any other `file`, prints the
-/// command to run and returns false.
+/// Starts the agent's service and returns true. The service reads only the default agent.toml, so
+/// for any other `file` this prints the command to run by hand and returns false.
 pub(super) fn start_agent(file: &Path) -> Result<bool, Failure> {
     if file == Path::new(DEFAULT_CONFIG_PATH) {
         return start("tierce-agent").map(|()| true);

@@ -17,7 +17,7 @@ use crate::format::{escape_controls, format_millis, format_rfc3339_with_age, for
 use crate::table::Tone;
 use crate::tickets::format_ticket;
 
-/// In lines, including the title.
+/// The height of the lower panel in lines, including its title.
 const PANEL_HEIGHT: u16 = 9;
 const MAX_DETAIL_DECISIONS: usize = 20;
 
@@ -27,23 +27,20 @@ pub(super) struct Theme {
 }
 
 impl Theme {
-    pub(super) fn style_for(self, paint: Tone) -> Style {
-        let colour = match paint {
+    pub(super) fn style_for(self, tone: Tone) -> Style {
+        let colour = match tone {
             Tone::Plain => return Style::new(),
             Tone::Good => Color::Green,
             Tone::Warn => Color::Yellow,
             Tone::Bad => Color::Red,
         };
         let style = if self.use_colour { Style::new().fg(colour) } else { Style::new() };
-        if paint == Tone::Bad { style.add_modifier(Modifier::BOLD) } else { style }
+        if tone == Tone::Bad { style.add_modifier(Modifier::BOLD) } else { style }
     }
 
     /// Prefixes `label` with the severity symbol, so that it is readable without colour.
-    pub(super) fn status_badge(self, paint: Tone, label: &str) -> Span<'static> {
-        Span::styled(
-            format!("{} {}", paint.symbol(), escape_controls(label)),
-            self.style_for(paint),
-        )
+    pub(super) fn status_badge(self, tone: Tone, label: &str) -> Span<'static> {
+        Span::styled(format!("{} {}", tone.symbol(), escape_controls(label)), self.style_for(tone))
     }
 }
 
@@ -53,14 +50,14 @@ fn dim_style() -> Style {
 
 pub(super) fn draw_frame(
     frame: &mut Frame<'_>,
-    board: &Dashboard,
+    dashboard: &Dashboard,
     screen: &mut ScreenState,
     now: SystemTime,
     colour: bool,
 ) {
     let theme = Theme { use_colour: colour };
-    let head = header_lines(board, now, theme);
-    let sites = site_lines(&board.sites, frame.area().width, theme);
+    let head = header_lines(dashboard, now, theme);
+    let sites = site_lines(&dashboard.sites, frame.area().width, theme);
     let area = frame.area();
     // A small terminal drops the panel, to leave room for the tickets.
     let panel = if area.height >= 20 { PANEL_HEIGHT } else { 0 };
@@ -74,36 +71,37 @@ pub(super) fn draw_frame(
     .areas(area);
     frame.render_widget(Text::from(head), top);
     frame.render_widget(Text::from(sites), links);
-    let visible = screen.list_options.filter_and_sort(&board.tickets);
+    let visible = screen.list_options.filter_and_sort(&dashboard.tickets);
     let selected = screen.selected_index(&visible);
     if let (Some(line), Some(ticket)) = (screen.details_scroll, visible.get(selected)) {
         let area = body.union(below);
-        screen.details_scroll = Some(draw_ticket_details(frame, area, board, ticket, line, now));
+        screen.details_scroll =
+            Some(draw_ticket_details(frame, area, dashboard, ticket, line, now));
     } else {
         draw_ticket_table(frame, body, &visible, selected, screen, now, theme);
         if panel > 0 {
-            panels::draw_panel(frame, below, board, &visible, screen.panel, now, theme);
+            panels::draw_panel(frame, below, dashboard, &visible, screen.panel, now, theme);
         }
     }
     frame.render_widget(key_help_line(screen), foot);
 }
 
-fn header_lines(board: &Dashboard, now: SystemTime, theme: Theme) -> Vec<Line<'static>> {
+fn header_lines(dashboard: &Dashboard, now: SystemTime, theme: Theme) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
-    if let Some(Staleness { since, reason }) = board.staleness(now) {
+    if let Some(Staleness { since, reason }) = dashboard.staleness(now) {
         let text = format!(" STALE since {}: {} ", format_utc(since), escape_controls(&reason));
         lines.push(Line::styled(text, theme.style_for(Tone::Bad).add_modifier(Modifier::REVERSED)));
     }
-    let sentence = format!("{} {}", board.grade.symbol(), escape_controls(&board.headline));
-    let style = theme.style_for(board.grade).add_modifier(Modifier::BOLD);
+    let sentence = format!("{} {}", dashboard.grade.symbol(), escape_controls(&dashboard.headline));
+    let style = theme.style_for(dashboard.grade).add_modifier(Modifier::BOLD);
     lines.push(Line::styled(sentence, style));
-    lines.push(Line::from(format!("next: {}", escape_controls(&board.next_step))));
+    lines.push(Line::from(format!("next: {}", escape_controls(&dashboard.next_step))));
     let about = format!(
         "{}, seen from {} at {}; takeover within {} at worst",
-        escape_controls(&board.tenant),
-        escape_controls(&board.member),
+        escape_controls(&dashboard.tenant),
+        escape_controls(&dashboard.member),
         format_utc(now),
-        format_millis(board.worst_takeover_ms)
+        format_millis(dashboard.worst_takeover_ms)
     );
     lines.push(Line::styled(about, dim_style()));
     lines
@@ -194,7 +192,7 @@ fn ticket_row(t: &TicketRow, now: SystemTime, theme: Theme) -> Row<'static> {
 fn draw_ticket_details(
     frame: &mut Frame<'_>,
     area: Rect,
-    board: &Dashboard,
+    dashboard: &Dashboard,
     t: &TicketRow,
     scroll: u16,
     now: SystemTime,
@@ -211,7 +209,7 @@ fn draw_ticket_details(
     }
     text += &format_ticket(&t.view, false, now);
     let decisions =
-        board.decisions.iter().filter(|d| d.ticket.as_deref() == Some(t.view.name.as_str()));
+        dashboard.decisions.iter().filter(|d| d.ticket.as_deref() == Some(t.view.name.as_str()));
     let decisions: Vec<String> = decisions
         .take(MAX_DETAIL_DECISIONS)
         .map(|d| {
@@ -264,25 +262,25 @@ mod tests {
     use crate::dashboard::sample;
 
     fn render(
-        board: &Dashboard,
+        dashboard: &Dashboard,
         screen: &mut ScreenState,
         size: (u16, u16),
         colour: bool,
     ) -> TestBackend {
         let now = UNIX_EPOCH + Duration::from_millis(sample::NOW_MS);
         let mut terminal = Terminal::new(TestBackend::new(size.0, size.1)).unwrap();
-        terminal.draw(|frame| draw_frame(frame, board, screen, now, colour)).unwrap();
+        terminal.draw(|frame| draw_frame(frame, dashboard, screen, now, colour)).unwrap();
         terminal.backend().clone()
     }
 
-    fn render_text(board: &Dashboard, screen: &mut ScreenState, size: (u16, u16)) -> String {
-        render(board, screen, size, false).to_string()
+    fn render_text(dashboard: &Dashboard, screen: &mut ScreenState, size: (u16, u16)) -> String {
+        render(dashboard, screen, size, false).to_string()
     }
 
     #[test]
     fn essential_information_fits_80_by_24() {
-        let board = Dashboard::from_snapshot(sample::snapshot(1_000));
-        let text = render_text(&board, &mut ScreenState::default(), (80, 24));
+        let dashboard = Dashboard::from_snapshot(sample::snapshot(1_000));
+        let text = render_text(&dashboard, &mut ScreenState::default(), (80, 24));
         for label in [
             "● ok: 3 members agree, 1000 of 1000 tickets are held",
             "next: nothing to do",
@@ -303,14 +301,14 @@ mod tests {
 
     #[test]
     fn overlap_is_visible_without_colour() {
-        let board = Dashboard::from_snapshot(sample::snapshot_with_overlap(3));
-        let text = render_text(&board, &mut ScreenState::default(), (80, 24));
+        let dashboard = Dashboard::from_snapshot(sample::snapshot_with_overlap(3));
+        let text = render_text(&dashboard, &mut ScreenState::default(), (80, 24));
         for label in ["■ critical: OVERLAP: web runs at paris and rome at once", "■ OVERLAP", "XX"]
         {
             assert!(text.contains(label), "{label}:\n{text}");
         }
         let coloured = |colour| {
-            let backend = render(&board, &mut ScreenState::default(), (80, 24), colour);
+            let backend = render(&dashboard, &mut ScreenState::default(), (80, 24), colour);
             backend.buffer().content().iter().any(|c| c.fg != Color::Reset || c.bg != Color::Reset)
         };
         assert!(coloured(true) && !coloured(false));
@@ -318,8 +316,10 @@ mod tests {
 
     #[test]
     fn all_panels_and_details_render_at_any_size() {
-        let boards = [sample::snapshot(3), sample::snapshot_with_overlap(40), sample::snapshot(0)];
-        for board in boards.map(Dashboard::from_snapshot).into_iter().chain([Dashboard::default()])
+        let dashboards =
+            [sample::snapshot(3), sample::snapshot_with_overlap(40), sample::snapshot(0)];
+        for dashboard in
+            dashboards.map(Dashboard::from_snapshot).into_iter().chain([Dashboard::default()])
         {
             for size in [(80, 24), (200, 60), (40, 12), (10, 5), (1, 1)] {
                 for panel in Panel::ALL {
@@ -329,14 +329,14 @@ mod tests {
                             panel,
                             ..ScreenState::default()
                         };
-                        render_text(&board, &mut screen, size);
+                        render_text(&dashboard, &mut screen, size);
                     }
                 }
             }
         }
-        let board = Dashboard::from_snapshot(sample::snapshot(3));
+        let dashboard = Dashboard::from_snapshot(sample::snapshot(3));
         let panel = |panel| {
-            render_text(&board, &mut ScreenState { panel, ..ScreenState::default() }, (100, 24))
+            render_text(&dashboard, &mut ScreenState { panel, ..ScreenState::default() }, (100, 24))
         };
         assert!(panel(Panel::RoutesAndNames).contains("192.0.2.10/32"));
         assert!(panel(Panel::Copies).contains("a failover loses up to 3MiB (estimate)"));
@@ -344,7 +344,7 @@ mod tests {
         assert!(panel(Panel::Log).contains("released by paris, term 6"));
         let mut screen = ScreenState { details_scroll: Some(0), ..ScreenState::default() };
         screen.list_options.filter = "web".to_owned();
-        let text = render_text(&board, &mut screen, (100, 60));
+        let text = render_text(&dashboard, &mut screen, (100, 60));
         for label in ["because", "next", "DECISIONS", "handover from paris to rome begun"] {
             assert!(text.contains(label), "{label}:\n{text}");
         }
@@ -355,8 +355,8 @@ mod tests {
         let error =
             crate::failure::Failure::new(69, "no answer", "", Remedy::default(), Remedy::default())
                 .view;
-        let board = Dashboard::from_snapshot(sample::snapshot(3)).with_poll_error(*error);
-        let text = render_text(&board, &mut ScreenState::default(), (80, 24));
+        let dashboard = Dashboard::from_snapshot(sample::snapshot(3)).with_poll_error(*error);
+        let text = render_text(&dashboard, &mut ScreenState::default(), (80, 24));
         let first = text.lines().next().unwrap();
         assert!(first.contains("STALE since 2026-01-02 04:00:00Z: no answer"), "{text}");
     }

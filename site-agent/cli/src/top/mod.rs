@@ -1,7 +1,7 @@
-//! `tierce top`: shows the board in a terminal.
+//! `tierce top`: shows the dashboard in a terminal.
 //!
-//! It restores the terminal however it ends: by a key, a signal or a panic. It queries the agent
-//! independently of the keyboard, so the operator can still scroll and quit if the agent hangs.
+//! The terminal is restored whether a key, a signal or a panic ends the program. The agent is
+//! queried in a separate task, so the operator can still scroll and quit if the agent hangs.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -69,11 +69,11 @@ pub(crate) fn run(ctx: &CliContext, args: &TopArgs) -> Result<Exit, Failure> {
             .block_on(run_interactive(Arc::new(poller), ctx.out.uses_colour()))
             .map_err(|e| terminal_error(&e));
     }
-    let board = runtime.block_on(poller.poll_with_fresh_dns());
+    let dashboard = runtime.block_on(poller.poll_with_fresh_dns());
     if ctx.out.is_machine_readable() {
-        ctx.out.print_serialized(&*board)?;
+        ctx.out.print_serialized(&*dashboard)?;
     } else {
-        ctx.out.print(&render_to_string(&board, SystemTime::now()))?;
+        ctx.out.print(&render_to_string(&dashboard, SystemTime::now()))?;
     }
     Ok(Exit::Ok)
 }
@@ -89,14 +89,14 @@ fn terminal_error(e: &std::io::Error) -> Failure {
     )
 }
 
-fn render_to_string(board: &Dashboard, now: SystemTime) -> String {
+fn render_to_string(dashboard: &Dashboard, now: SystemTime) -> String {
     let (width, height) = ratatui::crossterm::terminal::size()
         .ok()
         .filter(|size| std::io::stdout().is_terminal() && size.0 > 0)
         .unwrap_or(FALLBACK_FRAME_SIZE);
     let Ok(mut terminal) = Terminal::new(TestBackend::new(width, height));
     let mut screen = ScreenState::default();
-    let Ok(_) = terminal.draw(|frame| draw::draw_frame(frame, board, &mut screen, now, false));
+    let Ok(_) = terminal.draw(|frame| draw::draw_frame(frame, dashboard, &mut screen, now, false));
     let buffer = terminal.backend().buffer();
     let mut text = String::new();
     for y in 0..height {
@@ -123,22 +123,22 @@ async fn run_interactive(poller: Arc<DashboardPoller>, colour: bool) -> std::io:
     // ratatui's panic hook runs before Tierce's aborting one, so a panic restores the terminal.
     let mut terminal = ratatui::try_init()?;
     let _guard = RestoreTerminalOnDrop;
-    let mut boards = spawn_board_poller(poller, first);
+    let mut dashboards = spawn_dashboard_poller(poller, first);
     let mut events = spawn_input_reader();
     let mut screen = ScreenState::default();
     loop {
-        let board = boards.borrow_and_update().clone();
+        let dashboard = dashboards.borrow_and_update().clone();
         terminal.draw(|frame| {
-            draw::draw_frame(frame, &board, &mut screen, SystemTime::now(), colour)
+            draw::draw_frame(frame, &dashboard, &mut screen, SystemTime::now(), colour);
         })?;
         tokio::select! {
             key = events.recv() => match key {
-                Some(Event::Key(key)) if screen.handle_key(key, &board) => return Ok(Exit::Ok),
+                Some(Event::Key(key)) if screen.handle_key(key, &dashboard) => return Ok(Exit::Ok),
                 Some(_) => {}
                 None => return Err(std::io::Error::other("its input was closed")),
             },
-            // The timer keeps the displayed times advancing while the agent does not respond.
-            _ = boards.changed() => {}
+            _ = dashboards.changed() => {}
+            // Redraw on a timer too, so that the displayed times advance while the agent hangs.
             () = sleep(POLL_INTERVAL) => {}
             _ = terminate.recv() => return Ok(Exit::Unhealthy(codes::INTERRUPTED)),
             _ = interrupt.recv() => return Ok(Exit::Unhealthy(codes::INTERRUPTED)),
@@ -148,11 +148,11 @@ async fn run_interactive(poller: Arc<DashboardPoller>, colour: bool) -> std::io:
 }
 
 /// Polls in a separate task, so that a hung agent cannot block key handling.
-fn spawn_board_poller(
+fn spawn_dashboard_poller(
     poller: Arc<DashboardPoller>,
     first: Arc<Dashboard>,
 ) -> watch::Receiver<Arc<Dashboard>> {
-    let (sender, boards) = watch::channel(first);
+    let (sender, dashboards) = watch::channel(first);
     tokio::spawn(async move {
         loop {
             sleep(POLL_INTERVAL).await;
@@ -161,7 +161,7 @@ fn spawn_board_poller(
             }
         }
     });
-    boards
+    dashboards
 }
 
 /// Forwards key and resize events. The thread is never joined, because a blocking read cannot be

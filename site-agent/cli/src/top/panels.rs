@@ -13,19 +13,20 @@ use super::draw::{Theme, panel_title};
 use super::screen::Panel;
 use crate::dashboard::{Dashboard, TicketRow, TimeWindow};
 use crate::format::{escape_controls, format_rfc3339_with_age, format_time_with_age};
-use crate::status::{copy_paint, format_copy_detail};
+use crate::status::{format_copy_detail, tone_for_copy_state};
 use crate::table::Tone;
 
 /// In characters. Longer ticket names are truncated beside their timeline.
 const MAX_NAME_WIDTH: usize = 16;
-/// Reused cyclically, because each site also has its own letter.
+/// The colours of the sites in the timeline. They repeat from the fifth site on, which is harmless
+/// because each site also has its own letter.
 const SITE_COLOURS: [Color; 4] = [Color::Blue, Color::Yellow, Color::Magenta, Color::Cyan];
 
 /// Lines that do not fit are replaced by "and N more".
 pub(super) fn draw_panel(
     frame: &mut Frame<'_>,
     area: Rect,
-    board: &Dashboard,
+    dashboard: &Dashboard,
     visible: &[&TicketRow],
     panel: Panel,
     now: SystemTime,
@@ -35,11 +36,11 @@ pub(super) fn draw_panel(
     let inner = block.inner(area);
     let (width, height) = (usize::from(inner.width), usize::from(inner.height));
     let mut lines = match panel {
-        Panel::HolderTimeline => holder_timeline_lines(board, visible, width, height, theme),
-        Panel::RoutesAndNames => route_and_dns_lines(board, theme),
-        Panel::Nodes => node_lines(board, theme),
-        Panel::Drills => drill_lines(board, now),
-        Panel::Log => log_lines(board, now, theme),
+        Panel::HolderTimeline => holder_timeline_lines(dashboard, visible, width, height, theme),
+        Panel::RoutesAndNames => route_and_dns_lines(dashboard, theme),
+        Panel::Nodes => node_lines(dashboard, theme),
+        Panel::Drills => drill_lines(dashboard, now),
+        Panel::Log => log_lines(dashboard, now, theme),
         Panel::Copies => data_copy_lines(visible, theme),
     };
     if lines.len() > height && height > 0 {
@@ -63,15 +64,15 @@ fn assign_site_letters(sites: &[&str]) -> Vec<char> {
 }
 
 fn holder_timeline_lines(
-    board: &Dashboard,
+    dashboard: &Dashboard,
     visible: &[&TicketRow],
     width: usize,
     height: usize,
     theme: Theme,
 ) -> Vec<Line<'static>> {
     let visible = Dashboard::most_recently_changed(visible, height.saturating_sub(1));
-    let window = Dashboard::timeline_window(&visible, board.received_ms);
-    let sites = board.lane_sites(&visible);
+    let window = Dashboard::timeline_window(&visible, dashboard.received_ms);
+    let sites = dashboard.lane_sites(&visible);
     let letters = assign_site_letters(&sites);
     let name_width =
         visible.iter().map(|t| t.view.name.chars().count()).max().unwrap_or(0).min(MAX_NAME_WIDTH);
@@ -137,9 +138,9 @@ fn timeline_spans(
     spans
 }
 
-fn route_and_dns_lines(board: &Dashboard, theme: Theme) -> Vec<Line<'static>> {
+fn route_and_dns_lines(dashboard: &Dashboard, theme: Theme) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
-    for r in &board.routes {
+    for r in &dashboard.routes {
         let announcement = r.metric.map_or("not announced".to_owned(), |m| format!("metric {m}"));
         let text = format!(
             "{} {} by {} to {}, {announcement}  ",
@@ -150,7 +151,7 @@ fn route_and_dns_lines(board: &Dashboard, theme: Theme) -> Vec<Line<'static>> {
             theme.status_badge(r.grade, &r.state),
         ]));
     }
-    for n in &board.dns_rows {
+    for n in &dashboard.dns_rows {
         let site = n.site.as_deref().unwrap_or("nobody");
         let text = format!("{} is at {site} {} by {}  ", n.name, n.addresses.join(" "), n.server);
         lines.push(Line::from(vec![
@@ -167,7 +168,7 @@ fn data_copy_lines(visible: &[&TicketRow], theme: Theme) -> Vec<Line<'static>> {
     let lines = all.map(|(ticket, copy)| {
         Line::from(vec![
             Span::raw(escape_controls(&format!("{ticket} at {}  ", copy.site))),
-            theme.status_badge(copy_paint(copy.state), copy.state.word()),
+            theme.status_badge(tone_for_copy_state(copy.state), copy.state.word()),
             Span::raw(escape_controls(&format!("  {}", format_copy_detail(copy)))),
         ])
     });
@@ -181,8 +182,8 @@ fn lines_or_placeholder(
     if lines.is_empty() { vec![Line::from(placeholder)] } else { lines }
 }
 
-fn node_lines(board: &Dashboard, theme: Theme) -> Vec<Line<'static>> {
-    let Some(ring) = &board.ring else {
+fn node_lines(dashboard: &Dashboard, theme: Theme) -> Vec<Line<'static>> {
+    let Some(ring) = &dashboard.ring else {
         return vec![Line::from("this site has no nodes of its own, or none answers here")];
     };
     let (grade, label) =
@@ -190,7 +191,7 @@ fn node_lines(board: &Dashboard, theme: Theme) -> Vec<Line<'static>> {
     let reason = Span::raw(format!(": {}", escape_controls(&ring.quorum_reason)));
     let mut lines = vec![Line::from(vec![theme.status_badge(grade, label), reason])];
     for node in &ring.nodes {
-        let is_active = board.active_node.as_ref() == Some(&node.name);
+        let is_active = dashboard.active_node.as_ref() == Some(&node.name);
         let (grade, label) = match &node.absence_reason {
             None if is_active => (Tone::Good, "in the ring, acts for the site"),
             None => (Tone::Good, "in the ring"),
@@ -202,14 +203,14 @@ fn node_lines(board: &Dashboard, theme: Theme) -> Vec<Line<'static>> {
     lines
 }
 
-fn drill_lines(board: &Dashboard, now: SystemTime) -> Vec<Line<'static>> {
-    let untested = board.tickets.len().saturating_sub(board.drills.len());
+fn drill_lines(dashboard: &Dashboard, now: SystemTime) -> Vec<Line<'static>> {
+    let untested = dashboard.tickets.len().saturating_sub(dashboard.drills.len());
     let mut lines = Vec::new();
     if untested > 0 {
         let hint = format!("never tried: {}", Tierce::DrillSwitchOver(&"NAME"));
-        lines.push(Line::from(format!("{untested} of {} {hint}", board.tickets.len())));
+        lines.push(Line::from(format!("{untested} of {} {hint}", dashboard.tickets.len())));
     }
-    lines.extend(board.drills.iter().map(|d| {
+    lines.extend(dashboard.drills.iter().map(|d| {
         let at = UNIX_EPOCH + Duration::from_millis(d.at_ms);
         Line::from(format!(
             "{} passed {}",
@@ -227,13 +228,13 @@ fn format_age(at: &str, now: SystemTime) -> String {
     format!("{:>11}", short.unwrap_or(whole))
 }
 
-fn log_lines(board: &Dashboard, now: SystemTime, theme: Theme) -> Vec<Line<'static>> {
+fn log_lines(dashboard: &Dashboard, now: SystemTime, theme: Theme) -> Vec<Line<'static>> {
     let alarm = |a: &tierce_api::control::AlarmView| {
         let at = Span::raw(format_age(&a.raised_at, now) + "  ");
         Line::from(vec![at, theme.status_badge(Tone::Warn, &a.text)])
     };
-    let mut lines: Vec<Line<'static>> = board.alarms.iter().take(4).map(alarm).collect();
-    lines.extend(board.decisions.iter().map(|d| {
+    let mut lines: Vec<Line<'static>> = dashboard.alarms.iter().take(4).map(alarm).collect();
+    lines.extend(dashboard.decisions.iter().map(|d| {
         let ticket = d.ticket.as_deref().unwrap_or("");
         Line::from(format!(
             "{}  {} {}",

@@ -69,7 +69,7 @@ impl ScreenState {
     }
 
     /// Returns true if the key quits the program.
-    pub(super) fn handle_key(&mut self, key: KeyEvent, board: &Dashboard) -> bool {
+    pub(super) fn handle_key(&mut self, key: KeyEvent, dashboard: &Dashboard) -> bool {
         if key.kind == KeyEventKind::Release {
             return false;
         }
@@ -95,8 +95,8 @@ impl ScreenState {
             KeyCode::Char(n @ '1'..='6') => {
                 self.panel = Panel::ALL[n as usize - '1' as usize];
             }
-            KeyCode::Enter if !board.tickets.is_empty() => self.details_scroll = Some(0),
-            code => self.move_selection(code, board),
+            KeyCode::Enter if !dashboard.tickets.is_empty() => self.details_scroll = Some(0),
+            code => self.move_selection(code, dashboard),
         }
         false
     }
@@ -105,13 +105,13 @@ impl ScreenState {
         match code {
             KeyCode::Enter => self.is_editing_filter = false,
             KeyCode::Esc => {
-                (self.is_editing_filter, self.list_options.filter) = (false, String::new())
+                (self.is_editing_filter, self.list_options.filter) = (false, String::new());
             }
             KeyCode::Backspace => {
                 self.list_options.filter.pop();
             }
             KeyCode::Char(c) if self.list_options.filter.len() < MAX_FILTER_BYTES => {
-                self.list_options.filter.push(c)
+                self.list_options.filter.push(c);
             }
             _ => {}
         }
@@ -129,8 +129,8 @@ impl ScreenState {
         };
     }
 
-    fn move_selection(&mut self, code: KeyCode, board: &Dashboard) {
-        let visible = self.list_options.filter_and_sort(&board.tickets);
+    fn move_selection(&mut self, code: KeyCode, dashboard: &Dashboard) {
+        let visible = self.list_options.filter_and_sort(&dashboard.tickets);
         let (index, page) = (self.selected_index(&visible), self.page_size.max(1));
         let target = match code {
             KeyCode::Down | KeyCode::Char('j') => index + 1,
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
     use crate::dashboard::{SortKey, sample};
 
-    fn press_keys(screen: &mut ScreenState, board: &Dashboard, keys: &str) -> bool {
+    fn press_keys(screen: &mut ScreenState, dashboard: &Dashboard, keys: &str) -> bool {
         keys.chars().any(|c| {
             let code = match c {
                 '\n' => KeyCode::Enter,
@@ -160,31 +160,31 @@ mod tests {
                 '\x08' => KeyCode::Backspace,
                 c => KeyCode::Char(c),
             };
-            screen.handle_key(KeyEvent::new(code, KeyModifiers::NONE), board)
+            screen.handle_key(KeyEvent::new(code, KeyModifiers::NONE), dashboard)
         })
     }
 
-    fn selected_ticket_name(screen: &ScreenState, board: &Dashboard) -> String {
-        let visible = screen.list_options.filter_and_sort(&board.tickets);
+    fn selected_ticket_name(screen: &ScreenState, dashboard: &Dashboard) -> String {
+        let visible = screen.list_options.filter_and_sort(&dashboard.tickets);
         visible[screen.selected_index(&visible)].view.name.clone()
     }
 
     #[test]
     fn selection_survives_sort_order_change() {
-        let board = Dashboard::from_snapshot(sample::snapshot(9));
+        let dashboard = Dashboard::from_snapshot(sample::snapshot(9));
         let mut screen = ScreenState::default();
-        assert_eq!(selected_ticket_name(&screen, &board), "db-0001");
-        assert!(!press_keys(&mut screen, &board, "jjk"));
-        assert_eq!(selected_ticket_name(&screen, &board), "db-0002");
-        press_keys(&mut screen, &board, "ssr");
+        assert_eq!(selected_ticket_name(&screen, &dashboard), "db-0001");
+        assert!(!press_keys(&mut screen, &dashboard, "jjk"));
+        assert_eq!(selected_ticket_name(&screen, &dashboard), "db-0002");
+        press_keys(&mut screen, &dashboard, "ssr");
         assert_eq!(
             (screen.list_options.sort_key, screen.list_options.is_reversed),
             (SortKey::State, true)
         );
-        assert_eq!(selected_ticket_name(&screen, &board), "db-0002");
-        press_keys(&mut screen, &board, "Gj");
+        assert_eq!(selected_ticket_name(&screen, &dashboard), "db-0002");
+        press_keys(&mut screen, &dashboard, "Gj");
         assert_eq!(
-            selected_ticket_name(&screen, &board),
+            selected_ticket_name(&screen, &dashboard),
             "web",
             "the selection stops at the last row"
         );
@@ -192,30 +192,32 @@ mod tests {
 
     #[test]
     fn keys_edit_filter_only_in_filter_mode() {
-        let board = Dashboard::from_snapshot(sample::snapshot(9));
+        let dashboard = Dashboard::from_snapshot(sample::snapshot(9));
         let mut screen = ScreenState::default();
-        assert!(!press_keys(&mut screen, &board, "/wqx\x08\x08eb\n"));
+        assert!(!press_keys(&mut screen, &dashboard, "/wqx\x08\x08eb\n"));
         assert_eq!(screen.list_options.filter, "web");
-        assert_eq!(selected_ticket_name(&screen, &board), "web");
-        assert!(!press_keys(&mut screen, &board, "\x1b") && screen.list_options.filter.is_empty());
-        assert!(press_keys(&mut screen, &board, "q"));
+        assert_eq!(selected_ticket_name(&screen, &dashboard), "web");
+        assert!(
+            !press_keys(&mut screen, &dashboard, "\x1b") && screen.list_options.filter.is_empty()
+        );
+        assert!(press_keys(&mut screen, &dashboard, "q"));
     }
 
     #[test]
     fn keys_control_details_panels_and_quit() {
-        let board = Dashboard::from_snapshot(sample::snapshot(2));
+        let dashboard = Dashboard::from_snapshot(sample::snapshot(2));
         let mut screen = ScreenState::default();
-        press_keys(&mut screen, &board, "\njjk");
+        press_keys(&mut screen, &dashboard, "\njjk");
         assert_eq!(screen.details_scroll, Some(1));
-        press_keys(&mut screen, &board, "\x1b");
+        press_keys(&mut screen, &dashboard, "\x1b");
         assert_eq!(screen.details_scroll, None);
-        press_keys(&mut screen, &board, "\t");
+        press_keys(&mut screen, &dashboard, "\t");
         assert_eq!(screen.panel, Panel::RoutesAndNames);
-        press_keys(&mut screen, &board, "6\t");
+        press_keys(&mut screen, &dashboard, "6\t");
         assert_eq!(screen.panel, Panel::HolderTimeline);
         let control = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
         screen.is_editing_filter = true;
-        assert!(screen.handle_key(control, &board), "Ctrl-C ends it from anywhere");
+        assert!(screen.handle_key(control, &dashboard), "Ctrl-C ends it from anywhere");
         let empty_board = Dashboard::default();
         assert!(
             !press_keys(&mut ScreenState::default(), &empty_board, "jkG\n \t"),

@@ -124,7 +124,8 @@ fn show_timeline(
 fn read_recordings(file: &Path) -> (Vec<Recording>, Vec<tierce_trace::Error>) {
     const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
     let mut magic = [0; 2];
-    let _ = File::open(file).and_then(|mut file| file.read_exact(&mut magic)); // open reports errors
+    // An error is ignored here, because reading the whole file below reports it.
+    let _ = File::open(file).and_then(|mut file| file.read_exact(&mut magic));
     let opened = if magic == GZIP_MAGIC {
         ReportArchive::open(file).map(|report| report.parse_recordings())
     } else {

@@ -56,7 +56,7 @@ pub(crate) fn replay(ctx: &CliContext, path: &Path, args: ReplayArgs) -> Result<
         && std::io::stdin().is_terminal()
         && std::io::stdout().is_terminal();
     let mut debugger = Debugger::new(args, is_interactive);
-    let mut stage = Replayer::default();
+    let mut replayer = Replayer::default();
     let mut first_difference = None;
     let mut count = 0_u64;
     for event in events {
@@ -69,11 +69,13 @@ pub(crate) fn replay(ctx: &CliContext, path: &Path, args: ReplayArgs) -> Result<
         // it must be visible by then.
         debugger.print_input(ctx, &event)?;
         let outcome =
-            stage.replay_event(&event).map_err(|e| replay_failure(line, &e.to_string()))?;
+            replayer.replay_event(&event).map_err(|e| replay_failure(line, &e.to_string()))?;
         if !outcome.matches_recording && first_difference.is_none() {
             first_difference = Some(line);
         }
-        if debugger.print_effects_and_break(ctx, &stage, &event, &outcome)? == ReplayControl::Quit {
+        if debugger.print_effects_and_break(ctx, &replayer, &event, &outcome)?
+            == ReplayControl::Quit
+        {
             break;
         }
     }

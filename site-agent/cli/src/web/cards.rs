@@ -9,7 +9,7 @@ use tierce_remedy::Tierce;
 use super::page::render_age;
 use crate::dashboard::Dashboard;
 use crate::format::format_time_with_age;
-use crate::status::{copy_paint, format_copy_detail};
+use crate::status::{format_copy_detail, tone_for_copy_state};
 use crate::table::Tone;
 
 /// Keeps a card small enough for a wall display.
@@ -51,7 +51,11 @@ fn render_card<T>(
     command: Tierce<'_>,
     render_item: impl Fn(&T) -> Markup,
 ) -> Markup {
-    html! { @if !items.is_empty() { section.card { h2 { (title) } (render_list(items, command, render_item)) } } }
+    html! {
+        @if !items.is_empty() {
+            section.card { h2 { (title) } (render_list(items, command, render_item)) }
+        }
+    }
 }
 
 /// Beyond `MAX_CARD_ROWS` items, refers the viewer to `command` for the rest.
@@ -67,10 +71,11 @@ fn render_list<T>(items: &[T], command: Tierce<'_>, render_item: impl Fn(&T) -> 
 fn render_copies(board: &Dashboard) -> Markup {
     let views = board.tickets.iter().map(|t| &t.view);
     let mut rows: Vec<_> = views.flat_map(|t| t.copies.iter().map(move |c| (&t.name, c))).collect();
-    rows.sort_by_key(|(_, copy)| copy_paint(copy.state) == Tone::Good);
+    rows.sort_by_key(|(_, copy)| tone_for_copy_state(copy.state) == Tone::Good);
     render_card("Copies of data", &rows, Tierce::Status, |(ticket, copy)| {
         html! {
-            b { (ticket) } " at " (copy.site) " " (status_badge(copy_paint(copy.state), copy.state.word()))
+            b { (ticket) } " at " (copy.site) " "
+            (status_badge(tone_for_copy_state(copy.state), copy.state.word()))
             " " span.dim { (format_copy_detail(copy)) }
         }
     })
@@ -92,7 +97,13 @@ fn render_nodes(board: &Dashboard) -> Markup {
         };
         html! { b { (node.name) } " " (state) }
     });
-    html! { section.card { h2 { "Nodes of this site" } p { (quorum) ": " (ring.quorum_reason) } (nodes) } }
+    html! {
+        section.card {
+            h2 { "Nodes of this site" }
+            p { (quorum) ": " (ring.quorum_reason) }
+            (nodes)
+        }
+    }
 }
 
 fn render_drills(board: &Dashboard, now: SystemTime) -> Markup {
@@ -106,8 +117,8 @@ fn render_drills(board: &Dashboard, now: SystemTime) -> Markup {
             }))
             @if undrilled_count > 0 {
                 p.dim {
-                    (undrilled_count) " without a passed \
-                         drill: " code { (Tierce::DrillSwitchOver(&"NAME")) }
+                    (undrilled_count) " without a passed drill: "
+                    code { (Tierce::DrillSwitchOver(&"NAME")) }
                 }
             }
         }

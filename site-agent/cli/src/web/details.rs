@@ -21,11 +21,16 @@ pub(super) fn render_section(board: &Dashboard, view: &ViewOptions, now: SystemT
         board.decisions.iter().filter(|decision| decision.ticket.as_ref() == Some(name));
     html! {
         article {
-            h2 { (name) " " a id="back" href=(view.with_detail_ticket(None).to_query()) { "close" } }
+            h2 {
+                (name) " "
+                a id="back" href=(view.with_detail_ticket(None).to_query()) { "close" }
+            }
             @if let Some(ticket) = board.find_ticket(name) {
                 dl { (render_properties(ticket, now)) }
                 ol.log {
-                    @for decision in decisions.take(MAX_DECISIONS) { li { (render_age(&decision.decided_at, now)) (decision.description) } }
+                    @for decision in decisions.take(MAX_DECISIONS) {
+                        li { (render_age(&decision.decided_at, now)) (decision.description) }
+                    }
                 }
             } @else {
                 p.dim { "There is no such ticket." }
@@ -42,7 +47,7 @@ fn render_property(name: &str, value: impl Render) -> Markup {
 
 fn render_properties(ticket: &TicketRow, now: SystemTime) -> Markup {
     let view = &ticket.view;
-    let state_paint = |state| match state {
+    let state_tone = |state| match state {
         ResourceState::Running => Tone::Good,
         ResourceState::Failed | ResourceState::Unknown => Tone::Bad,
         _ => Tone::Plain,
@@ -50,8 +55,10 @@ fn render_properties(ticket: &TicketRow, now: SystemTime) -> Markup {
     html! {
         (render_property("state", status_badge(ticket.grade, ticket.state_label())))
         dt { "site" }
-        dd { (view.site.as_deref().unwrap_or("none")) @if let Some(n) = view.term { ", \
-             term " (n) } }
+        dd {
+            (view.site.as_deref().unwrap_or("none"))
+            @if let Some(n) = view.term { ", term " (n) }
+        }
         (render_property("since", format_rfc3339_with_age(&view.since, now)))
         (render_property("until", &view.until))
         (render_property("because", ticket.state_reason()))
@@ -70,7 +77,10 @@ fn render_properties(ticket: &TicketRow, now: SystemTime) -> Markup {
         }
         @for resource in &view.resources {
             dt { "resource " (resource.id) }
-            dd { (status_badge(state_paint(resource.state), resource.state.word())) @if !resource.last_result.is_empty() { ": " (resource.last_result) } }
+            dd {
+                (status_badge(state_tone(resource.state), resource.state.word()))
+                @if !resource.last_result.is_empty() { ": " (resource.last_result) }
+            }
         }
     }
 }

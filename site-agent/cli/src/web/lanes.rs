@@ -1,4 +1,5 @@
-//! Shows who held each ticket when. An overlap is hatched and labelled.
+//! Renders the lanes: one timeline per ticket that shows which site held it when. An overlap is
+//! hatched and labelled.
 
 use maud::{Markup, html};
 use tierce_api::control::TicketState;
@@ -31,7 +32,10 @@ pub(super) fn render_section(board: &Dashboard, selected: &[&TicketRow]) -> Mark
         }
         div.lanes {
             @for ticket in &visible { (render_lane(ticket, &sites, window)) }
-            p.axis { span { (format_axis_time(window.from_ms)) } span { (format_axis_time(window.to_ms)) } }
+            p.axis {
+                span { (format_axis_time(window.from_ms)) }
+                span { (format_axis_time(window.to_ms)) }
+            }
         }
     }
 }

@@ -1,9 +1,9 @@
-//! `tierce web`: serves the board as a read-only web page.
+//! `tierce web`: serves the dashboard as a read-only web page.
 //!
-//! The page shows what runs where and what is broken, and it has no password. So it listens on
-//! loopback unless the operator allows more. Other web sites cannot read it through a browser: it
-//! refuses unknown host names (DNS rebinding), and shares nothing with other origins. Text from
-//! peers and files is escaped, and only the page's own script runs.
+//! The page shows what runs where and what is broken, and has no password, so the server listens on
+//! loopback unless the operator allows more. To keep other web sites from reading the page through
+//! a browser, the server refuses unknown host names (DNS rebinding) and allows no cross-origin
+//! access. Text from peers and files is escaped, and only the page's own script runs.
 //!
 //! | module | what it does |
 //! |---|---|

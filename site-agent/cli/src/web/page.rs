@@ -1,5 +1,5 @@
-//! Renders the page. The script only inserts what this module renders, so the page shows the same
-//! without the script.
+//! Renders the web page on the server. The browser script (page.js) only swaps in sections rendered
+//! here, so the page has the same content without JavaScript.
 
 use std::time::SystemTime;
 
@@ -84,7 +84,9 @@ fn render_header(board: &Dashboard, now: SystemTime) -> Markup {
             i aria-hidden="true" { (board.grade.symbol()) }
             div {
                 h1 { (board.headline) }
-                @if !board.next_step.is_empty() { p { "Next: " (render_next_step(&board.next_step)) } }
+                @if !board.next_step.is_empty() {
+                    p { "Next: " (render_next_step(&board.next_step)) }
+                }
             }
         }
         p.about {
@@ -149,7 +151,8 @@ fn render_tickets(
             }
             @for (state, count) in &board.ticket_counts {
                 a href=(view.with_filter(state).to_query()) aria-current=[current(state)] {
-                    (status_badge(state.parse().map_or(Tone::Bad, Tone::from_ticket_state), state)) " " (count)
+                    (status_badge(state.parse().map_or(Tone::Bad, Tone::from_ticket_state), state))
+                    " " (count)
                 }
             }
         }
@@ -167,9 +170,15 @@ fn render_tickets(
                     (render_column_header(view, SortKey::Urgency, "Because"))
                     th scope="col" { "Next" }
                 } }
-                tbody { @for t in selected.iter().skip(from).take(TICKETS_PER_PAGE) { (render_ticket_row(t, view, now)) } }
+                tbody {
+                    @for t in selected.iter().skip(from).take(TICKETS_PER_PAGE) {
+                        (render_ticket_row(t, view, now))
+                    }
+                }
             }
-            @if selected.len() > TICKETS_PER_PAGE { (render_pagination(view, from, selected.len())) }
+            @if selected.len() > TICKETS_PER_PAGE {
+                (render_pagination(view, from, selected.len()))
+            }
         }
     }
 }
@@ -183,7 +192,9 @@ fn render_column_header(view: &ViewOptions, order: SortKey, heading: &str) -> Ma
     let tooltip = (order == SortKey::Urgency).then_some("tickets that need attention come first");
     html! {
         th scope="col" aria-sort=(direction) {
-            a id={ "by-" (order.as_str()) } href=(view.with_order(order).to_query()) title=[tooltip] {
+            a id={ "by-" (order.as_str()) } href=(view.with_order(order).to_query())
+                title=[tooltip]
+            {
                 (heading) (arrow)
             }
         }
@@ -195,7 +206,9 @@ fn render_ticket_row(t: &TicketRow, view: &ViewOptions, now: SystemTime) -> Mark
     html! {
         tr.(css_class(t.grade)) {
             th scope="row" {
-                a.t id={ "t-" (name) } href=(view.with_detail_ticket(Some(name)).to_query()) { (name) }
+                a.t id={ "t-" (name) } href=(view.with_detail_ticket(Some(name)).to_query()) {
+                    (name)
+                }
             }
             td { (status_badge(t.grade, t.state_label())) }
             td {

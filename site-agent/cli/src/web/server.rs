@@ -1,4 +1,5 @@
-//! The HTTP server: the page, its style and script, the stream of changes, and the board as JSON.
+//! The HTTP server. It serves the page, its script and icon, the stream of changes, and the
+//! dashboard as JSON.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::dashboard::{Dashboard, DashboardPoller, POLL_INTERVAL};
 
 /// Each open page holds one stream. Further requests get status 503.
 const MAX_EVENT_STREAMS: usize = 64;
-/// A page request falls back to the cached board if no fresh one arrives within this time.
+/// A page request falls back to the cached dashboard if the agent does not answer within this time.
 const FIRST_PAINT_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// Allows only our own script, no framing, and no requests to other origins. `serve` appends the
@@ -69,8 +70,10 @@ async fn route_request(state: Arc<ServerState>, request: Request) -> HttpRespons
     }
 }
 
-/// An outdated board is acceptable: the page marks it as stale, and the event stream updates it.
-async fn fresh_or_cached_board(poller: &DashboardPoller) -> Arc<Dashboard> {
+/// Polls the agent, but falls back to the cached dashboard, if there is one, after
+/// `FIRST_PAINT_TIMEOUT`. Old data is acceptable, because the page marks it as stale and the event
+/// stream updates it.
+async fn fresh_or_cached_dashboard(poller: &DashboardPoller) -> Arc<Dashboard> {
     if poller.cached_dashboard().received_ms == 0 {
         return poller.poll().await;
     }
@@ -78,8 +81,9 @@ async fn fresh_or_cached_board(poller: &DashboardPoller) -> Arc<Dashboard> {
 }
 
 async fn serve_page(state: &ServerState, query: &str) -> HttpResponse {
-    let board = fresh_or_cached_board(&state.poller).await;
-    let html = page::render_document(&board, &ViewOptions::from_query(query), SystemTime::now());
+    let dashboard = fresh_or_cached_dashboard(&state.poller).await;
+    let html =
+        page::render_document(&dashboard, &ViewOptions::from_query(query), SystemTime::now());
     HttpResponse::ok("text/html; charset=utf-8", html)
 }
 
@@ -104,9 +108,9 @@ fn serve_event_stream(state: Arc<ServerState>, query: &str) -> HttpResponse {
         let _permit = permit;
         let mut sent_sections: BTreeMap<&'static str, String> = BTreeMap::new();
         loop {
-            let board = state.poller.poll().await;
+            let dashboard = state.poller.poll().await;
             let next_poll = Instant::now() + POLL_INTERVAL;
-            let sections = page::render_sections(&board, &view, SystemTime::now())
+            let sections = page::render_sections(&dashboard, &view, SystemTime::now())
                 .map(|(id, markup)| (id, render(&markup)));
             let changed: BTreeMap<&'static str, String> = sections
                 .into_iter()

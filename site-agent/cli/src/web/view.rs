@@ -58,7 +58,7 @@ impl ViewOptions {
         query.finish()
     }
 
-    /// Also returns to the first page and closes the details.
+    /// Returns these options with a new filter, on the first page and with the details closed.
     pub(super) fn with_filter(&self, filter: &str) -> Self {
         let selection = TicketSelection { filter: filter.to_owned(), ..self.selection.clone() };
         Self { selection, offset: 0, detail_ticket: None }

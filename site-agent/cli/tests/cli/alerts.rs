@@ -76,7 +76,8 @@ fn packaged_hooks_report_failover_while_another_hook_hangs() {
     fs::write(dir.join("paris.toml"), read("paris.toml") + &extra_config).unwrap();
     run_tierce_at(&paris, &["config", "reload"]).assert_success();
 
-    // The other site's status names a hook that fails.
+    // The file `broken` makes the HTTP sink fail paris's webhook. Rome's status must report that
+    // failure.
     fs::write(dir.join("broken"), "").unwrap();
     retry_until_success("the grant", || {
         run_tierce_at(&paris, &["tickets", "grant", "web", "--to", "rome"])

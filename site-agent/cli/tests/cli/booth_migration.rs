@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use tempfile::tempdir;
-use tierce_rig::booth::{BoothCluster, ConfigValidator, MEMBER_NAMES as MEMBERS, Options};
+use tierce_rig::booth::{BoothCluster, ConfigValidator, MEMBER_NAMES, Options};
 use tierce_rig::builder::{ClusterBuilder, MemberKind, Placement, machine_address};
 use tierce_tests::skip::{has_programs, has_root_and_programs};
 use tierce_tests::wait::Wait;
@@ -204,14 +204,14 @@ fn shadow_cluster_fails_over_like_running_booth() {
     let programs = tierce_rig::Programs::locate().unwrap();
     let builder = ClusterBuilder::new("booth", "lan").placement(Placement::Machines, dir.path());
     let builder = builder
-        .member(MEMBERS[0], MemberKind::SingleMachine, &[machine_address(0)])
-        .member(MEMBERS[1], MemberKind::SingleMachine, &[machine_address(1)])
-        .member(MEMBERS[2], MemberKind::Arbitrator, &[machine_address(2)]);
+        .member(MEMBER_NAMES[0], MemberKind::SingleMachine, &[machine_address(0)])
+        .member(MEMBER_NAMES[1], MemberKind::SingleMachine, &[machine_address(1)])
+        .member(MEMBER_NAMES[2], MemberKind::Arbitrator, &[machine_address(2)]);
     builder.enroll(&programs).unwrap();
     let names = [0, 1, 2]
-        .map(|n| format!("{}={}", tierce_rig::net::VirtualNetwork::address(n), MEMBERS[n]));
+        .map(|n| format!("{}={}", tierce_rig::net::VirtualNetwork::address(n), MEMBER_NAMES[n]));
     let mut daemons = Vec::new();
-    for (n, name) in MEMBERS.iter().enumerate().rev() {
+    for (n, name) in MEMBER_NAMES.iter().enumerate().rev() {
         let (data, command) = (path(name), builder.daemon_command(&programs, name).unwrap());
         if n < 2 {
             let (conf, file) = (booth.path(name).join("booth.conf"), path(&format!("{name}.toml")));
@@ -225,7 +225,7 @@ fn shadow_cluster_fails_over_like_running_booth() {
         let log = path(&format!("{name}.log"));
         daemons.push(booth.machine(n).start_process("tierce", command, &log).unwrap());
     }
-    let socket = |n: usize| path(MEMBERS[n]).join("control.sock").display().to_string();
+    let socket = |n: usize| path(MEMBER_NAMES[n]).join("control.sock").display().to_string();
     let query = |booth: &BoothCluster, n: usize, args: &[&str]| {
         run_tierce_on_member(booth, n, &[&["--socket", &socket(n)], args].concat())
     };
@@ -234,8 +234,9 @@ fn shadow_cluster_fails_over_like_running_booth() {
         let view: serde_json::Value = serde_json::from_str(&output).unwrap_or_default();
         (view["state"] == "held").then(|| view["site"].as_str().map(str::to_owned)).flatten()
     };
-    let logs =
-        || MEMBERS.map(|m| std::fs::read_to_string(path(&format!("{m}.log"))).unwrap()).concat();
+    let logs = || {
+        MEMBER_NAMES.map(|m| std::fs::read_to_string(path(&format!("{m}.log"))).unwrap()).concat()
+    };
     let wait_until = |description: &str, condition: &dyn Fn() -> bool| {
         Wait::new(description, super::loopback::WAIT_TIMEOUT)
             .with_interval(Duration::from_millis(200))

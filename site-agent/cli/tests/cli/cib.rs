@@ -32,7 +32,8 @@ const SAMPLE_CIB: &str = concat!(
 "#,
 );
 
-/// Checks only the exit code, for commands that print no four-part error.
+/// Asserts only the exit code. Unlike `assert_failure`, it does not require the standard error
+/// report on stderr.
 fn run_expecting_code(args: &[&str], code: i32) -> CommandOutput {
     let run = run_tierce(args);
     assert_eq!(run.exit_code, code, "{run:#?}");
@@ -159,8 +160,8 @@ fn verify_reports_errors_and_warnings_with_line_numbers() {
 /// The input imitates a scheduler file from 2012: compressed with bzip2, and in schema 1.2.
 #[test]
 fn all_commands_read_compressed_legacy_cib() {
-    const LEGACY_CIB: &str = r#"<cib validate-with="pacemaker-1.2" crm_feature_set="3.0.5" admin_epoch="0"
-  epoch="7" num_updates="3" have-quorum="1">
+    const LEGACY_CIB: &str = r#"<cib validate-with="pacemaker-1.2" crm_feature_set="3.0.5"
+  admin_epoch="0"  epoch="7" num_updates="3" have-quorum="1">
 <configuration><crm_config><cluster_property_set id="o">
 <nvpair id="o1" name="default-resource-stickiness" value="100"/>
 <nvpair id="o2" name="expected-quorum-votes" value="2"/>

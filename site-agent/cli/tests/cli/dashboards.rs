@@ -21,8 +21,9 @@ use super::browser::{Browser, spawn_fake_agent};
 use super::loopback::{LoopbackCluster, path_str, retry_until_success};
 use super::support::{run_tierce, run_tierce_at};
 
-/// For a thousand tickets, by the browser's clock. The target is 300 ms on an idle machine
-/// (docs/specification.md), but other tests and builds share this one.
+/// The limit for the first paint of a page with a thousand tickets, as the browser measures it. It
+/// is far above the target of 300 ms (docs/specification.md), because other tests and builds share
+/// the test machine.
 const MAX_FIRST_PAINT_MS: f64 = 2_000.0;
 
 /// A `tierce web` process, killed on drop.
@@ -309,7 +310,7 @@ fn thousand_tickets_paint_fast_and_overlap_is_prominent() {
     while paints.len() < 5 || paints.iter().all(|ms| *ms >= MAX_FIRST_PAINT_MS) {
         assert!(paints.len() < 40, "first contentful paint, ms: {paints:.0?}");
         browser.open("about:blank");
-        // Let the cached board expire, so that the measurement includes a query to the agent.
+        // Let the cached dashboard expire, so that the measurement includes a query to the agent.
         std::thread::sleep(Duration::from_secs(1));
         browser.open(&server.url);
         browser.wait_until(&format!("({paint}) !== null"));
@@ -382,7 +383,8 @@ impl TmuxTerminal {
 
     /// Checks for canonical mode, echo, the main screen and a visible cursor.
     fn assert_restored(&self) {
-        // The program would swallow keys that arrive before it has ended.
+        // Wait until the shell prints the exit code, because `tierce top` would swallow keys that
+        // arrive while it still runs.
         self.wait_for_text(&["CODE "]);
         self.press_keys(&["clear; stty -a; echo THE END", "Enter"]);
         let screen = self.wait_for_text(&["speed", "\nTHE END"]);

@@ -67,7 +67,8 @@ pub(super) fn start_cluster() -> LoopbackCluster {
     cluster
 }
 
-/// The drill's preflight checks pass at both sites only after earlier faults have settled.
+/// Waits until the preflight checks of a switch-over pass, which takes a moment after a start or a
+/// fault.
 pub(super) fn wait_for_preflight(cluster: &LoopbackCluster) {
     let check = [
         "drill",
@@ -126,8 +127,8 @@ impl DrillProcess {
     fn start_without_observer(cluster: &LoopbackCluster, args: &[&str]) -> Self {
         let line =
             ["--socket", path_str(&cluster.paris_socket), "--yes", "-o", "json", "drill", "run"];
-        // Other tests and builds share the machine, so a large allowance disables the timing
-        // checks.
+        // The large `--allowance` keeps the timing checks from failing when other tests and builds
+        // slow the machine down.
         let scope =
             ["switch-over", "--ticket", "web", "--baseline", "500ms", "--allowance", "20000"];
         let child = Command::new(env!("CARGO_BIN_EXE_tierce"))
@@ -324,7 +325,8 @@ fn switch_over_round_trip_passes_and_failed_preflight_refuses() {
 fn drill_counts_lost_acknowledged_writes() {
     let cluster = start_cluster();
     let dir = path_str(cluster.path("").as_path()).to_owned();
-    // The service appends to `file` while it runs. `$site` is the site that runs it.
+    // The test writes go to `file`. Its name may contain `$site`, which differs according to the
+    // site that runs the service.
     let drill = |file: &str| {
         let site = format!("cd '{dir}' && site=$(ls runs-*)");
         let write = format!("{site} && echo $TIERCE_NUMBER >>{file}");

@@ -54,7 +54,8 @@ fn find_by_name<'a>(list: &'a Value, name: &str) -> &'a Value {
     rows.iter().find(|entry| entry["name"] == name).unwrap_or_else(|| panic!("{name}: {list:#}"))
 }
 
-/// Other tests and builds share the machine, so a large allowance disables the timing checks.
+/// Returns a drill file for a short switch-over. Its large `allowance` keeps the timing checks from
+/// failing when other tests and builds slow the machine down.
 fn switch_over_toml(cluster: &LoopbackCluster, extra: &str) -> String {
     let observer = path_str(&cluster.rome_socket);
     format!(
@@ -190,7 +191,8 @@ fn drill_is_refused_if_blocked_concurrent_or_not_marked_as_canary() {
         if run.exit_code == 113 || started_at.elapsed() > super::loopback::WAIT_TIMEOUT {
             break run;
         }
-        // The background drill may itself have been refused, so restart it.
+        // If the short drill took the lock first, the background drill was refused and must be
+        // restarted.
         if first.try_wait().unwrap().is_some() {
             first = spawn_observer();
         }

@@ -39,7 +39,7 @@ start | stop)
 esac
 "#;
 
-fn run_line(socket: &Path, line: &str) -> CommandOutput {
+fn run_tierce_line(socket: &Path, line: &str) -> CommandOutput {
     run_tierce_at(socket, &line.split(' ').collect::<Vec<_>>())
 }
 
@@ -62,8 +62,9 @@ fn start_cluster(groups: &[&str], size: usize, seconds: f64) -> LoopbackCluster 
     for (g, group) in groups.iter().enumerate() {
         let after = Vec::from_iter(groups[..g].last().map(|first| format!("all-{first}")));
         for (n, name) in ticket_names(group, size).iter().enumerate() {
-            // Agents remember the parameters of an id in /run, which all tests share.
             let duration = seconds * (0.6 + 0.1 * (g + n) as f64);
+            // The resource id includes `size` and `seconds`, because agents store each id's
+            // parameters in /run, which all tests share.
             let _ = write!(
                 file,
                 "[[ticket]]\nname = \"{name}\"\nmode = \"auto\"\ngroup = \"all-{group}\"\n\
@@ -80,12 +81,14 @@ fn start_cluster(groups: &[&str], size: usize, seconds: f64) -> LoopbackCluster 
             for name in ticket_names(group, size) {
                 let (paris, line) =
                     (&cluster.paris_socket, format!("tickets grant {name} --to paris"));
-                scope.spawn(move || retry_until_success("the grant", || run_line(paris, &line)));
+                scope.spawn(move || {
+                    retry_until_success("the grant", || run_tierce_line(paris, &line))
+                });
             }
         });
     }
     retry_until_success("rome is ready", || {
-        run_line(&cluster.rome_socket, "sites evacuate paris --plan")
+        run_tierce_line(&cluster.rome_socket, "sites evacuate paris --plan")
     });
     cluster
 }
@@ -136,7 +139,8 @@ fn read_file(cluster: &LoopbackCluster, file: &str) -> String {
     fs::read_to_string(cluster.path(file)).unwrap()
 }
 
-/// Each of the 20 services stops before it starts elsewhere, and after the previous group runs.
+/// Asserts that each of the 20 services stopped at `from` before it started at `to`, and that it
+/// began to stop only after the whole previous group had started.
 fn assert_move_order(log: &str, from: &str, to: &str) {
     assert_eq!(log.lines().count(), 20 * 4, "{log}");
     let log_offset =
@@ -158,7 +162,8 @@ fn assert_move_order(log: &str, from: &str, to: &str) {
     }
 }
 
-/// The factors scale the lower and the upper bound of the predicted duration.
+/// True if the run's duration lies between `min_factor` times the predicted lower bound and
+/// `max_factor` times the predicted upper bound.
 fn is_within_prediction(report: &Value, min_factor: f64, max_factor: f64) -> bool {
     let time = &report["plan"]["predicted"];
     let [low, high, took] =
@@ -170,17 +175,19 @@ fn is_within_prediction(report: &Value, min_factor: f64, max_factor: f64) -> boo
 #[test]
 fn evacuation_and_failback_keep_order_and_predicted_time() {
     let cluster = start_cluster(&TICKET_GROUPS, 5, 0.25);
-    let plan =
-        run_line(&cluster.paris_socket, "sites evacuate paris --plan").assert_success().stdout;
+    let plan = run_tierce_line(&cluster.paris_socket, "sites evacuate paris --plan")
+        .assert_success()
+        .stdout;
     assert!(plan.contains("some stops were never measured"), "{plan}");
     for (n, basis) in ["stop-budget", "estimated", "measured"].into_iter().enumerate() {
         let (from, to, verb, state) =
             [("paris", "rome", "evacuate", "outage"), ("rome", "paris", "failback", "normal")]
                 [n % 2];
         fs::write(cluster.path("log"), "").unwrap();
-        // Each site plans with what the other one has measured.
+        // The third run goes through rome, to check that it plans with the durations measured in
+        // the runs through paris.
         let socket = [&cluster.paris_socket, &cluster.rome_socket][n / 2];
-        let run = run_line(socket, &format!("-o json sites {verb} paris")).assert_success();
+        let run = run_tierce_line(socket, &format!("-o json sites {verb} paris")).assert_success();
         assert!(run.stderr.contains("step 4 of 4"), "{run:#?}");
         assert_eq!(declared_state_of_paris(&cluster), state);
         assert_move_order(&read_file(&cluster, "log"), from, to);
@@ -192,23 +199,23 @@ fn evacuation_and_failback_keep_order_and_predicted_time() {
 #[test]
 fn failed_stop_or_start_leaves_later_tickets_in_place() {
     let cluster = start_cluster(&["db", "web"], 1, 0.0);
-    run_line(&cluster.paris_socket, "sites evacuate zurich").assert_failure(105);
-    run_line(&cluster.paris_socket, "sites evacuate paris --except bd").assert_failure(105);
-    run_line(&cluster.paris_socket, "sites evacuate paris --to paris").assert_failure(113);
+    run_tierce_line(&cluster.paris_socket, "sites evacuate zurich").assert_failure(105);
+    run_tierce_line(&cluster.paris_socket, "sites evacuate paris --except bd").assert_failure(105);
+    run_tierce_line(&cluster.paris_socket, "sites evacuate paris --to paris").assert_failure(113);
     assert!(
-        run_line(&cluster.paris_socket, "sites evacuate paris --plan -o yaml")
+        run_tierce_line(&cluster.paris_socket, "sites evacuate paris --plan -o yaml")
             .assert_success()
             .stdout
             .contains("to: \"rome\"")
     );
 
     fs::write(cluster.path("fail-stop-db-paris"), "").unwrap();
-    let run = run_line(&cluster.rome_socket, "sites evacuate paris").assert_failure(1);
+    let run = run_tierce_line(&cluster.rome_socket, "sites evacuate paris").assert_failure(1);
     println!("{}{}", run.stderr, run.stdout);
     assert!(run.stderr.contains("db does not stop at paris") && run.stdout.contains("not begun"));
-    run_line(&cluster.rome_socket, "sites evacuate paris").assert_failure(113);
+    run_tierce_line(&cluster.rome_socket, "sites evacuate paris").assert_failure(113);
     assert!(
-        run_line(&cluster.rome_socket, "sites evacuate paris --only all-web")
+        run_tierce_line(&cluster.rome_socket, "sites evacuate paris --only all-web")
             .assert_failure(113)
             .stderr
             .contains("run first")
@@ -218,17 +225,19 @@ fn failed_stop_or_start_leaves_later_tickets_in_place() {
     );
     fs::remove_file(cluster.path("fail-stop-db-paris")).unwrap();
     wait_for("the move ends", WAIT_TIMEOUT, || cluster.path("runs-db-rome").exists());
-    retry_until_success("the way back", || run_line(&cluster.rome_socket, "sites failback paris"));
+    retry_until_success("the way back", || {
+        run_tierce_line(&cluster.rome_socket, "sites failback paris")
+    });
 
     fs::write(cluster.path("fail-start-db-rome"), "").unwrap();
-    let report = run_line(&cluster.rome_socket, "sites evacuate paris -o json")
+    let report = run_tierce_line(&cluster.rome_socket, "sites evacuate paris -o json")
         .assert_failure(1)
         .parse_json();
     assert_eq!(report["moves"]["db"]["result"], "failed");
     assert_eq!(report["holders"]["web"], "paris");
     wait_for("rome hands db back", WAIT_TIMEOUT, || cluster.path("runs-db-paris").exists());
     assert!(
-        run_line(&cluster.rome_socket, "sites evacuate paris --except db")
+        run_tierce_line(&cluster.rome_socket, "sites evacuate paris --except db")
             .assert_success()
             .stdout
             .contains("paris keeps db")
@@ -243,7 +252,7 @@ fn evacuation_is_exclusive_and_resumable_after_signal() {
     let first =
         StalledEvacuation::start(&cluster, "start-db-rome", &cluster.paris_socket, "evacuate");
     assert!(
-        run_line(&cluster.rome_socket, "sites evacuate rome")
+        run_tierce_line(&cluster.rome_socket, "sites evacuate rome")
             .assert_failure(113)
             .stderr
             .contains("another evacuation")
@@ -256,7 +265,7 @@ fn evacuation_is_exclusive_and_resumable_after_signal() {
     let split = json!({ "db": "rome", "web": "paris" });
     assert_eq!(first.unblock_and_wait().assert_failure(130).parse_json()["holders"], split);
     assert!(
-        run_line(&cluster.rome_socket, "sites evacuate paris")
+        run_tierce_line(&cluster.rome_socket, "sites evacuate paris")
             .assert_success()
             .stdout
             .contains("1 of 1 tickets")
@@ -266,33 +275,37 @@ fn evacuation_is_exclusive_and_resumable_after_signal() {
         StalledEvacuation::start(&cluster, "start-db-paris", &cluster.paris_socket, "failback");
     killed.signal(Signal::SIGKILL);
     assert!(
-        run_line(&cluster.rome_socket, "sites failback paris")
+        run_tierce_line(&cluster.rome_socket, "sites failback paris")
             .assert_failure(113)
             .stderr
             .contains("--break-lock")
     );
     let break_lock = "sites failback paris --break-lock";
     assert!(
-        run_line(&cluster.paris_socket, break_lock)
+        run_tierce_line(&cluster.paris_socket, break_lock)
             .assert_failure(113)
             .stderr
             .contains("db must run first")
     );
     killed.unblock_and_wait();
-    retry_until_success("the way back", || run_line(&cluster.rome_socket, break_lock));
+    retry_until_success("the way back", || run_tierce_line(&cluster.rome_socket, break_lock));
 
     let overruled =
         StalledEvacuation::start(&cluster, "start-db-rome", &cluster.paris_socket, "evacuate");
-    run_line(&cluster.rome_socket, &format!("{break_lock} --except db")).assert_success();
+    run_tierce_line(&cluster.rome_socket, &format!("{break_lock} --except db")).assert_success();
     assert_eq!(overruled.unblock_and_wait().assert_failure(113).parse_json()["holders"], split);
 
-    // Two opposite commands begin together. If both ran, the tickets would change places.
+    // Evacuate both sites at once. One command must be refused, because the tickets would otherwise
+    // swap sites.
     fs::write(cluster.path("hang-start-db-paris"), "").unwrap();
     fs::write(cluster.path("hang-start-web-rome"), "").unwrap();
     let (result_tx, results) = std::sync::mpsc::channel();
     std::thread::scope(|scope| {
-        scope.spawn(|| result_tx.send(run_line(&cluster.paris_socket, "sites evacuate paris")));
-        scope.spawn(|| result_tx.send(run_line(&cluster.rome_socket, "sites evacuate rome")));
+        scope.spawn(|| {
+            result_tx.send(run_tierce_line(&cluster.paris_socket, "sites evacuate paris"))
+        });
+        scope
+            .spawn(|| result_tx.send(run_tierce_line(&cluster.rome_socket, "sites evacuate rome")));
         assert!(results.recv().unwrap().assert_failure(113).stderr.contains("another evacuation"));
         fs::remove_file(cluster.path("hang-start-db-paris")).unwrap();
         fs::remove_file(cluster.path("hang-start-web-rome")).unwrap();
@@ -310,19 +323,21 @@ fn failback_works_after_source_site_is_lost_mid_evacuation() {
     assert_eq!(running.unblock_and_wait().assert_failure(112).parse_json()["holders"], json!({}));
     wait_for("web fails over", WAIT_TIMEOUT, || cluster.path("runs-web-rome").exists());
     retry_until_success("the outage", || {
-        run_line(&cluster.rome_socket, "sites evacuate paris --break-lock")
+        run_tierce_line(&cluster.rome_socket, "sites evacuate paris --break-lock")
     });
     assert!(
-        run_line(&cluster.rome_socket, "sites failback paris")
+        run_tierce_line(&cluster.rome_socket, "sites failback paris")
             .assert_failure(113)
             .stderr
             .contains("not connected")
     );
     cluster.start_site(0);
-    retry_until_success("the way back", || run_line(&cluster.rome_socket, "sites failback paris"));
+    retry_until_success("the way back", || {
+        run_tierce_line(&cluster.rome_socket, "sites failback paris")
+    });
     assert!(cluster.path("runs-db-paris").exists() && cluster.path("runs-web-paris").exists());
     assert_eq!(
-        run_line(
+        run_tierce_line(
             &cluster.rome_socket,
             "sites failback paris --plan -o \
              json"

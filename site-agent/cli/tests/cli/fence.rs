@@ -11,7 +11,8 @@ fn run_tierce_on_node(sites: &MultiNodeRig, node: usize, args: &str) -> String {
     sites.run_shell(node, &line).unwrap()
 }
 
-/// The agent and the parameters for a node's BMC, from that node's CIB.
+/// Returns the fence agent's name and its parameters for the BMC of `node`, as arguments for
+/// `tierce fence record`.
 fn bmc_agent_args(sites: &MultiNodeRig, node: usize) -> String {
     let cib = run_tierce_on_node(sites, node, "cib show");
     let value = |name: &str| {

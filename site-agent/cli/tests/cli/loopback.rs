@@ -120,7 +120,8 @@ impl LoopbackCluster {
     }
 }
 
-/// Defines the tickets mail and web. `tables` is appended to the ticket web.
+/// Returns the agent.toml of a cluster whose only member is paris, with the tickets mail and web.
+/// `tables` is appended to the ticket web.
 pub(crate) fn lone_site_config(dir: &Path, tables: &str) -> String {
     let builder = ClusterBuilder::new("shop", "lan").set("data", path_str(dir));
     let builder = builder.standard_members(&[SocketAddrV4::new(Ipv4Addr::LOCALHOST, PORT)]);

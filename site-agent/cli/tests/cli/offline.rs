@@ -301,7 +301,7 @@ fn sample_event_lines() -> Vec<String> {
         RecordedEventKind::Input(Input::PeerDown("rome".parse().unwrap())),
         RecordedEventKind::Exit,
     ];
-    let mut stage = Replayer::default();
+    let mut replayer = Replayer::default();
     let mut lines = Vec::new();
     for (n, kind) in (1..).zip(kinds) {
         let at_ns = n * 1_000_000_000;
@@ -312,7 +312,7 @@ fn sample_event_lines() -> Vec<String> {
         };
         let member = "paris".parse().unwrap();
         let mut event = RecordedEvent { at_ns, member, now, kind, effects_fingerprint: 0 };
-        event.effects_fingerprint = fingerprint(&stage.replay_event(&event).unwrap().effects);
+        event.effects_fingerprint = fingerprint(&replayer.replay_event(&event).unwrap().effects);
         lines.push(serde_json::to_string(&event).unwrap());
     }
     lines
@@ -337,7 +337,8 @@ fn replay_honours_breakpoints_and_detects_divergence() {
     assert_eq!(last["events"], 4, "{run:#?}");
     assert!(last["differs_from_line"].is_null(), "{run:#?}");
 
-    // A changed input gives other effects than the recorded ones, as another version would.
+    // Change an input, so that the replay produces other effects than the recorded ones. This
+    // imitates a recording from another version of Tierce.
     lines[1] = lines[1].replace("rome", "oslo");
     std::fs::write(&file, lines.join("\n")).unwrap();
     let run = run_tierce(&["trace", "replay", path_str(&file)]).assert_failure(1);

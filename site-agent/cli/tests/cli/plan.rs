@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::support::{run_tierce, tierce_with_memory_limit};
+use super::support::{run_tierce, run_tierce_with_memory_limit};
 use tempfile::{TempDir, tempdir};
 
 /// Describes two nodes. `web` depends on ticket T, and `db` is colocated with and ordered after
@@ -203,12 +203,13 @@ fn malformed_cib_fails_fast_with_line_number() {
     for (name, text) in cases {
         let file = files.write(name, &text);
         let started_at = Instant::now();
-        // The limit is four times the size of the nested input. It includes the program itself, and
-        // address space that is reserved but unused.
-        let run =
-            tierce_with_memory_limit(400, &["crm-simulate", "-x", &file, "-S"]).assert_failure(78);
+        // The memory limit is four times the size of the largest input, because it must also cover
+        // the program itself and address space that is reserved but unused.
+        let run = run_tierce_with_memory_limit(400, &["crm-simulate", "-x", &file, "-S"])
+            .assert_failure(78);
         assert!(run.stderr.contains("line "), "{name}: {}", run.stderr);
-        // The target is one second on an idle machine; other tests share this one.
+        // The target is one second on an idle machine. Five are allowed, because other tests run at
+        // the same time.
         assert!(started_at.elapsed().as_secs() < 5, "{name} took {:?}", started_at.elapsed());
         assert_eq!(run_tierce(&["plan", &file]).exit_code, 78, "{name}");
     }

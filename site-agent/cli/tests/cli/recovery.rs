@@ -62,7 +62,8 @@ fn go_alone_raises_generation_and_locks_out_returning_site() {
     );
     assert!(new_term >> 48 > old_term >> 48, "a new generation: {old_term}, {new_term}");
 
-    // The lost machines come back. The authority's directory now belongs to rome.
+    // Bring the lost machines back. Remove `ca` from the configuration of paris first, because both
+    // sites share that directory in this test and rome has taken it over.
     let file = cluster.path("paris.toml");
     let text = fs::read_to_string(&file).unwrap();
     let kept: Vec<&str> = text.lines().filter(|l| !l.starts_with("ca = ")).collect();
@@ -116,7 +117,7 @@ fn two_site_cluster_recovers_after_forced_grant_and_revoke() {
     // Rome is lost. Paris keeps the ticket, revokes it, and takes it again after a restart.
     cluster.site_agents[1] = None;
     wait_for_output(&paris, "tickets show web", "tierce tickets revoke web --force");
-    std::thread::sleep(std::time::Duration::from_millis(1_500)); // beyond the lease
+    std::thread::sleep(std::time::Duration::from_millis(1_500)); // Outlast the lease.
     wait_for_output(&paris, "status", "degraded: web runs at paris without a lease");
     assert_eq!(running(), [true, false]);
     run_tierce_at(&paris, &["tickets", "revoke", "web", "--force"]).assert_success();
@@ -215,7 +216,8 @@ fn reload_and_admit_propagate_new_arbitrator_address() {
     fs::write(&file, fs::read_to_string(&file).unwrap().replace(&old, &new)).unwrap();
     wait_for_output(&cluster.paris_socket, "config reload", "new addresses");
     wait_for_output(&cluster.paris_socket, "sites admit zurich", "votes");
-    // Rome still has the old file, and needs the arbitrator for a majority.
+    // Rome's agent.toml still has the old address. With paris down, rome gets a majority only if it
+    // has learned the arbitrator's new address from the cluster.
     cluster.site_agents[0] = None;
     wait_for_output(&cluster.rome_socket, "tickets grant web --to rome", "runs at rome");
 }
@@ -224,8 +226,8 @@ fn reload_and_admit_propagate_new_arbitrator_address() {
 #[test]
 fn the_disaster_drill_passes() {
     for seed in 0..std::env::var("TIERCE_DISASTERS").map_or(1, |n| n.parse().unwrap()) {
-        // The allowance is generous: this test checks holders and terms, not speed.
         let moved = if seed % 2 == 1 { "'move', " } else { "" };
+        // The allowance is generous, because this test checks holders and terms, not speed.
         let drill = format!(
             "level = 'lab'\nexpect.allowance = '5s'\n\
              lab = {{ faults = [{moved}'disaster'], seed = {seed} }}\n"

@@ -1,5 +1,5 @@
-//! Tests `tierce route` against a BGP router, against a scripted agent, and for a routing daemon's
-//! set-up.
+//! Tests `tierce route`. `route test` runs against a BGP router and against a scripted agent, and
+//! `route setup` must print the configuration for a routing daemon.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -14,7 +14,8 @@ use tierce_servers::bgp::{Collector, CollectorConfig};
 
 use super::support::{ScriptedDaemon, reply_with, run_tierce, run_tierce_at};
 
-/// The router is in AS 65000, and runs until the test process ends.
+/// Starts a BGP router in AS 65000 on loopback, and returns its address. The router runs until the
+/// test process ends.
 fn spawn_router() -> SocketAddr {
     let (address_tx, address_rx) = std::sync::mpsc::channel();
     std::thread::spawn(move || {

@@ -22,8 +22,8 @@ struct Machines {
 }
 
 impl Machines {
-    /// Only p1 starts with a configuration: paris with the nodes p1 and p2, rome with r1 and r2,
-    /// and an arbitrator.
+    /// Configures two sites, paris (nodes p1 and p2) and rome (nodes r1 and r2), and an arbitrator.
+    /// Only p1 gets the configuration file, because the other machines receive it when they join.
     fn new() -> Self {
         let [p, r, z, p1, p2, r1, r2] = free_loopback_addresses(7).unwrap().try_into().unwrap();
         let node = |name: &str, id, address| Node {
@@ -74,14 +74,15 @@ impl Machines {
         CommandOutput::from_output(&self.tierce_command(machine, args).output().unwrap(), args)
     }
 
-    /// `run` must be the output of a command that prints invitations, such as `init`.
+    /// Returns the invitation for `machine`. `run` must be the output of a command that prints
+    /// invitations, such as `init`.
     fn extract_invitation(run: &CommandOutput, machine: &str) -> String {
         let after = run.stdout.split_once(&format!("# at {machine}\ntierce join "));
         after.unwrap_or_else(|| panic!("{run:#?}")).1.lines().next().unwrap().to_owned()
     }
 
-    /// Imitates systemd, with a watchdog. Returns the socket that receives the agent's
-    /// notifications.
+    /// Starts the agent as systemd starts a unit with a watchdog, and waits until the agent and its
+    /// node listen. Returns the socket that receives the agent's `sd_notify` messages.
     fn start_agent(&mut self, machine: &'static str) -> UnixDatagram {
         let (file, notify) = (self.path(machine, "agent.toml"), self.path(machine, "notify"));
         let _ = std::fs::remove_file(&notify);
@@ -191,7 +192,8 @@ fn agent_restarts_adopts_and_stops_its_node() {
     let mut machines = Machines::new();
     machines.run_tierce("p1", &["init"]).assert_success();
     let manager = machines.start_agent("p1");
-    // One of two nodes has no quorum, so the agent stands by. It must feed the watchdog even so.
+    // Only one of the site's two nodes runs, so there is no quorum and the agent stays passive. A
+    // passive agent must still feed systemd's watchdog.
     let mut buffer = [0; 256];
     while !manager.recv(&mut buffer).map(|n| buffer[..n].starts_with(b"WATCHDOG=1")).unwrap() {}
 
@@ -223,7 +225,7 @@ fn agent_restarts_adopts_and_stops_its_node() {
     machines.stop_agent("p1", Signal::SIGTERM);
     assert_eq!(machines.node_pid("p1"), None);
 
-    // The node of a dead agent can be stopped, too.
+    // A node process outlives an agent that was killed. `stop-node` must be able to stop it.
     let _manager = machines.start_agent("p1");
     wait_for("a node runs", WAIT_TIMEOUT, || machines.node_pid("p1"));
     machines.stop_agent("p1", Signal::SIGKILL);

@@ -32,7 +32,7 @@ enum ScenarioStep {
     Inject(FaultKind, &'static str),
     /// Runs a command line (second field) on a machine (first field), in the lab's directory.
     Shell(&'static str, &'static str),
-    /// Runs the command that `tierce status` recommends at this site.
+    /// Runs the command that `tierce status` recommends at the named site.
     FollowAdvice(&'static str),
 }
 
@@ -192,7 +192,7 @@ const CASES: &[FaultCase] = &[
     },
 ];
 
-/// Nothing listens at this device's address.
+/// Nothing listens at this fence device's address, so its health check fails.
 const BROKEN_FENCE_CONFIG: &str = r#"
 [[fence]]
 site = "paris"
@@ -217,7 +217,7 @@ fn views_match_client_and_advice_repairs_each_fault() {
         }
         let series = Wait::new(case.description, WAIT_TIMEOUT)
             .with_interval(POLL_INTERVAL)
-            .until(|| lab.compare_views(case));
+            .until(|| lab.check_views_report_finding(case));
         alerts.push(json!({
             "name": case.description, "interval": "1m", "input_series": series,
             "promql_expr_test": [{
@@ -270,10 +270,11 @@ const FAULT_GROUPS: &[&[[ScenarioStep; 2]]] = &[
 /// `TIERCE_STATES` sets the number of random states, and `TIERCE_SEED` the seed.
 #[test]
 fn status_check_is_critical_exactly_when_client_is_unserved() {
-    /// Longer than the lease, the monitor interval and the hold time of BGP.
+    /// How long the cluster gets to notice a fault. It exceeds the lease, the monitor interval and
+    /// the BGP hold time.
     const DETECTION_TIME: Duration = Duration::from_millis(4_500);
-    /// A retry or a new BGP session may change the state during a check. Other sites need this long
-    /// to learn of it.
+    /// The pause before a failed check is repeated. The cluster's state can change during a check,
+    /// for example when a BGP session comes up, and the other site needs time to learn of that.
     const PROPAGATION_DELAY: Duration = Duration::from_secs(2);
     let Some(mut lab) = LabFixture::new() else { return };
     let env_number = |name| std::env::var(name).ok().map(|n| n.parse::<u64>().unwrap());
@@ -296,7 +297,8 @@ fn status_check_is_critical_exactly_when_client_is_unserved() {
         active_faults.push((group, repair));
         steps.push(fault);
         for step in &steps {
-            // A command may be refused in this state. The resulting state is checked all the same.
+            // Errors are ignored, because an active fault can make a command fail. The status must
+            // be accurate whether or not the step took effect.
             let _ = lab.run_step(*step);
         }
         sleep(DETECTION_TIME);
@@ -409,9 +411,9 @@ impl LabFixture {
         });
     }
 
-    /// Checks every view at each queried site. Returns the metric series for testing the alert
-    /// rules.
-    fn compare_views(&mut self, case: &FaultCase) -> Result<Vec<Value>, String> {
+    /// Checks that status, metrics, doctor, top and the web page all report the expected finding at
+    /// each queried site. Returns the metric series for testing the alert rules.
+    fn check_views_report_finding(&mut self, case: &FaultCase) -> Result<Vec<Value>, String> {
         let (severity, cause) = case.worst_finding;
         let (exit, served) = match severity {
             Severity::Critical => (1, false),
@@ -456,6 +458,7 @@ impl LabFixture {
         Ok(series)
     }
 
+    /// Checks that the exit code of `status --check` at each site matches what the client observes.
     /// Returns whether the client is served, and the exit codes of the sites that reach a majority.
     fn check_exit_codes(&self) -> Result<(bool, Vec<i32>), String> {
         let mut codes = Vec::new();

@@ -102,7 +102,7 @@ pub(crate) fn run_program(name: &str, args: &[&str]) -> CommandOutput {
 }
 
 /// Limits the address space to `mib` MiB with `ulimit -v`.
-pub(crate) fn tierce_with_memory_limit(mib: u32, args: &[&str]) -> CommandOutput {
+pub(crate) fn run_tierce_with_memory_limit(mib: u32, args: &[&str]) -> CommandOutput {
     let output = Command::new("sh")
         .args(["-c", &format!("ulimit -v {} && exec \"$0\" \"$@\"", mib * 1024)])
         .arg(env!("CARGO_BIN_EXE_tierce"))

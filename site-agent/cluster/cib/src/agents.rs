@@ -31,9 +31,9 @@ pub struct InstalledAgents {
 }
 
 impl InstalledAgents {
-    /// The agent that was probably meant: one of the same family with a similar name, or one with
-    /// the same name in another family. A unit of another version does not count, because the named
-    /// one may just be missing on this machine.
+    /// Returns the agent that was probably meant: a similar name with the same class and provider,
+    /// or the same name with a different class or provider. Names that differ only in digits are
+    /// not suggested, because the configured version may just be missing on this machine.
     fn suggest_agent(&self, agent: &str) -> Option<&str> {
         let without_digits = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
         let (family, kind) = agent.rsplit_once(':')?;
@@ -41,7 +41,8 @@ impl InstalledAgents {
         let similar =
             others().filter(|(_, (other, _))| *other == family).filter_map(|(name, (_, other))| {
                 let distance = strsim::osa_distance(&kind.to_lowercase(), &other.to_lowercase());
-                // `external/sbd` and `external/ssh` differ in two of three letters.
+                // Scale the tolerance by the base name only. Otherwise the long shared prefix would
+                // make `external/ssh` a suggestion for `external/sbd`.
                 let base_name = kind.rsplit('/').next().unwrap_or(kind);
                 (distance <= 1 + base_name.len() / 8
                     && without_digits(kind) != without_digits(other))

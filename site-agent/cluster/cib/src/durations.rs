@@ -1,7 +1,7 @@
 //! Finds durations that cannot be parsed.
 //!
-//! The scheduler uses the default instead, as Pacemaker does. So such a value is only a warning in
-//! a file, but a site refuses a change that introduces one.
+//! The scheduler replaces an invalid duration by the default, as Pacemaker does. So checking a CIB
+//! file only warns of such a value, but a running site refuses a change that introduces one.
 
 use std::collections::BTreeSet;
 

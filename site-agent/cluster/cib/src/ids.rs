@@ -1,7 +1,8 @@
 //! Finds the elements of a configuration by id, and resolves `id-ref`.
 //!
-//! A set, a rule or a pair can refer to another one of the same kind, anywhere in the
-//! configuration. The status is not indexed, because it is large and nothing refers into it.
+//! An attribute set, a rule or an `nvpair` can refer to another element of the same kind, anywhere
+//! in the configuration. The `status` section is not indexed, because it is large and nothing
+//! refers into it.
 
 use crate::xml::{Document, Element};
 use std::cell::OnceCell;

@@ -183,13 +183,13 @@ impl<'a> OrderGraph<'a> {
         constraint: &Constraint<'a>,
         ids: &IdIndex<'a>,
     ) {
-        let ConstraintSpec::Order { operands: of, kind } = &constraint.spec else { return };
+        let ConstraintSpec::Order { operands, kind } = &constraint.spec else { return };
         if *kind == Some("Serialize") {
             return;
         }
         let symmetrical = constraint.element.attr("symmetrical").and_then(values::parse_bool);
         let is_symmetrical = symmetrical.unwrap_or(true);
-        match of {
+        match operands {
             Operands::Pair(first, then) => {
                 let Some(first_action) = Action::from_name(first.role) else { return };
                 let Some(then_action) =
@@ -338,8 +338,8 @@ mod tests {
 
     fn cycle_warnings(orders: &str) -> Vec<String> {
         let text = format!(
-            "<cib><configuration>{RESOURCES_XML}<constraints>{orders}</constraints></configuration></\
-             cib>"
+            "<cib><configuration>{RESOURCES_XML}<constraints>{orders}</constraints>\
+             </configuration></cib>"
         );
         let doc = Document::parse(text).unwrap();
         check_cycles(&doc, &IdIndex::new(&doc)).iter().map(ToString::to_string).collect()

@@ -2,8 +2,8 @@
 //!
 //! Pacemaker reports few of these mistakes. It ignores a constraint on a missing resource, and a
 //! location with a misspelt node waits for a node that never comes. Here each is reported with its
-//! line and the most similar name. A location that names an unlisted node is only a warning,
-//! because nodes come and go. The rest are errors.
+//! line and the most similar name. A reference to an unlisted node is only a warning, because nodes
+//! come and go. The rest are errors.
 
 use crate::format;
 use crate::ids::IdIndex;

@@ -9,7 +9,7 @@
 //! - Without a `type`, eq and ne compare strings. The other operations compare integers, or numbers
 //!   if one of the values has a decimal point.
 //! - Strings are compared without regard to case.
-//! - If a value is not a valid integer, number or version, both are compared as strings.
+//! - If a value is not a valid integer or number, both are compared as strings.
 //! - If one side is missing, only "ne" holds. If both are missing, "eq" holds.
 
 use crate::ids::IdIndex;
@@ -52,8 +52,9 @@ pub struct RuleContext<'s> {
     pub captures: &'s [&'s str],
     pub agent: Option<Agent<'s>>,
     pub operation: Option<Operation<'s>>,
-    /// Receives the earliest time at which a date condition may change its result, in seconds
-    /// since 1970. A `date_spec` does not set it. The cluster's recheck interval covers those.
+    /// Receives the earliest time at which a date condition may change its result, in seconds since
+    /// 1970. `date_spec` conditions are not included, and are only re-evaluated at the
+    /// `cluster-recheck-interval`.
     pub next_change: Option<&'s Cell<Option<i64>>>,
 }
 

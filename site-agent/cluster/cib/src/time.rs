@@ -19,7 +19,8 @@ const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 /// A point in time with a UTC offset. Equality and ordering ignore the offset.
 #[derive(Clone, Copy, Debug, Eq)]
 pub struct Moment {
-    // A `jiff::Timestamp` ends before 9999-12-31, which rules use for "never".
+    // This is not a `jiff::Timestamp`, whose range ends before 9999-12-31. Rules use that date to
+    // mean "never".
     local: DateTime,
     offset: Offset,
 }
@@ -292,7 +293,7 @@ impl CalendarSpan {
         Some(span)
     }
 
-    /// The length of the span if it starts at the Unix epoch, or `i64::MAX_DURATION` on overflow.
+    /// The length of the span if it starts at the Unix epoch, or `i64::MAX` on overflow.
     pub fn nominal_seconds(&self) -> i64 {
         let start = Moment { local: EPOCH, offset: Offset::UTC };
         start.checked_add(self).map_or(i64::MAX, Moment::epoch_seconds)

@@ -62,9 +62,9 @@ pub fn parse_bool(text: &str) -> Option<bool> {
 
 /// Accepts "10s", "1min", "2h", "500ms", "10" (seconds) or "PT5M".
 ///
-/// A fraction is ignored, and so is any text after the unit. The result is at most
-/// `u32::MAX_DURATION`, because Pacemaker stores intervals in 32 bits. Days and longer units exist
-/// only in the ISO form. A month has the length of January 1970, and a year that of 1970.
+/// A fraction is ignored, and so is any text after the unit. The result is at most `u32::MAX`,
+/// because Pacemaker stores intervals in 32 bits. Days and longer units exist only in the ISO form.
+/// Months and years are counted from January 1970, so `P1M` is 31 days.
 pub fn parse_duration_ms(text: &str) -> Option<u64> {
     let text = text.trim_start();
     let limit = |ms: u64| ms.min(u64::from(u32::MAX));

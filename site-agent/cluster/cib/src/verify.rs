@@ -19,8 +19,8 @@ pub struct VerifyReport {
 }
 
 impl VerifyReport {
-    /// The errors for which a site refuses the configuration. A missing fence device is not one of
-    /// them, because the next change may add it.
+    /// The errors for which a site refuses the configuration. A missing fence device does not
+    /// block, because the operator may add the device in the next change.
     pub fn blocking_errors(&self) -> impl Iterator<Item = &Problem> {
         let errors = self.problems.iter().filter(|problem| problem.severity == Severity::Error);
         errors.filter(|problem| problem.kind != ProblemKind::NoFenceDevice)
@@ -45,7 +45,8 @@ pub fn verify(doc: &Document) -> Result<VerifyReport, SchemaError> {
     };
     let ids = IdIndex::new(doc);
     let mut problems = refs::check_references(doc, &ids);
-    // Both checks find a missing id, but the check of references gives more detail.
+    // The schema check also reports dangling references. Drop those duplicates, because
+    // `check_references` gives more detail.
     let is_duplicate = |problem: &Problem| {
         let same = |other: &Problem| {
             other.line == problem.line
@@ -66,9 +67,9 @@ pub fn verify(doc: &Document) -> Result<VerifyReport, SchemaError> {
 }
 
 fn upgrade_and_verify(doc: &Document, old_schema: String) -> VerifyReport {
-    let report = upgrade(doc).and_then(|UpgradedCib { doc, warnings: lost }| {
+    let report = upgrade(doc).and_then(|UpgradedCib { doc, warnings: upgrade_warnings }| {
         let mut report = verify(&doc).map_err(|_| Vec::new())?;
-        report.problems.extend(lost);
+        report.problems.extend(upgrade_warnings);
         Ok(report)
     });
     let failure_report =

@@ -2,8 +2,8 @@
 //!
 //! It supports `/cib/status`, `//primitive`, `*`, `[@id='a']`, `[@id='a' and @type!='b']`,
 //! `[not(@id)]`, `[2]` and `[nvpair/@name='x']`. A last step `/@name` selects the values of an
-//! attribute, and `|` joins several queries. Anything else is refused with an error that names it.
-//! It is never read as something similar.
+//! attribute, and `|` joins several queries. Any other syntax is refused with an error that shows
+//! where parsing stopped, and is never approximated.
 
 use crate::xml::Element;
 use std::collections::BTreeSet;

@@ -12,7 +12,8 @@ use tierce_cib::{canonical, nvset, patch, values, verify, views};
 use tierce_tests::fuzz;
 use tierce_tests::memory::measure_peak_heap;
 
-/// The shortest element has four bytes and needs a record of about 50, in a contiguous arena.
+/// The shortest element, `<a/>`, has four bytes and needs a record of about 50 bytes. The factor
+/// also allows for the arena doubling as it grows.
 const MAX_HEAP_PER_INPUT_BYTE: usize = 32;
 const MAX_HEAP_OVERHEAD: usize = 64 << 10;
 

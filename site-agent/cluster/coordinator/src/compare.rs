@@ -1,8 +1,8 @@
 //! Predicts what a new configuration would do to the running site, before it is accepted.
 //!
-//! Most outages are not caused by a machine but by the wrong file, an old file or a lost line. Each
-//! of these is a valid configuration. So only the site itself can detect the mistake, from its
-//! nodes, its version, its tickets and its next plan.
+//! Typical mistakes are to push another site's file, an outdated file, or a file with a line
+//! missing. Such a file is still valid, so validation cannot catch it. The checks here compare it
+//! with the live site instead: its nodes, CIB version, tickets and next plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -74,7 +74,7 @@ pub enum Consequence {
     },
     /// A cluster option would disable a site-wide protection.
     ProtectionDisabled {
-        protection: Protection,
+        protection: SiteSafeguard,
     },
     /// All running instances of these resources would stop.
     StopsResources {
@@ -85,31 +85,34 @@ pub enum Consequence {
     InterruptsResources {
         resources: Vec<String>,
     },
-    /// A ticket's resources have a weakness, such as stops that may exceed its stop budget.
+    /// The configuration of a ticket's resources is risky but allowed. For example, their stops may
+    /// take longer than the ticket's stop budget.
     Warning(Finding),
-    /// Nothing would protect an uncontained resource of an automatic ticket.
+    /// A resource of a ticket with automatic takeover could outlive the lease: killing its cgroup
+    /// does not end all its effects, and nothing else protects against that.
     Uncontained(Finding),
-    /// Resource agents that are missing on the machine that checked, so their parameters are
-    /// unchecked.
+    /// These resource agents are not installed on the machine that ran the check, so the parameters
+    /// of their resources could not be validated.
     AgentsNotInstalled {
         agents: Vec<String>,
     },
-    /// A resource's definition does not match its agent's metadata. This check needs the agents, so
-    /// the caller that submits the configuration performs it (`tierce_cib::agents`).
+    /// A resource's definition does not match its agent's metadata. This crate cannot run agents,
+    /// so the program that submits the configuration performs this check, with
+    /// `tierce_cib::agents`.
     AgentMismatch {
-        /// Includes the line in the file.
+        /// Describes the mismatch, and gives its line number in the configuration file.
         message: String,
     },
     /// A new or changed duration cannot be parsed.
     InvalidDuration {
-        /// The element, its value, and examples of valid ones.
+        /// Names the element and its invalid value, and gives examples of valid durations.
         message: String,
     },
 }
 
 /// A site-wide safeguard that a cluster option can disable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Protection {
+pub enum SiteSafeguard {
     /// `stonith-enabled`: lost nodes are switched off before others take over.
     Fencing,
     /// `no-quorum-policy`: a minority of the nodes runs nothing.
@@ -118,7 +121,7 @@ pub enum Protection {
     Recovery,
 }
 
-impl Protection {
+impl SiteSafeguard {
     const ALL: [Self; 3] = [Self::Fencing, Self::Quorum, Self::Recovery];
 
     fn is_disabled(self, options: &ClusterOptions<'_>) -> bool {
@@ -134,12 +137,12 @@ impl Protection {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StopCause {
-    /// The change deletes the resource, or mentions it or its node.
+    /// The change deletes the resource, or a changed element names the resource or its node.
     DirectChange,
     /// Nothing in the change mentions the resource, so the stop is probably unintended.
     SideEffect,
-    /// The new configuration omits the resource along with more than half of all running ones,
-    /// which suggests a wrong file.
+    /// The new configuration deletes more than half of all running resources, including this one.
+    /// That suggests that the wrong file was pushed.
     MassRemoval,
 }
 
@@ -149,7 +152,7 @@ impl Consequence {
         match self {
             Self::MissingNodes { .. }
             | Self::NoTicket { .. }
-            | Self::ProtectionDisabled { protection: Protection::Recovery }
+            | Self::ProtectionDisabled { protection: SiteSafeguard::Recovery }
             | Self::InterruptsResources { .. }
             | Self::AgentsNotInstalled { .. }
             | Self::Warning(_)
@@ -169,14 +172,14 @@ impl Consequence {
         }
     }
 
-    /// Forcing does not help here, because the site would accept no grant with such a
-    /// configuration.
+    /// True if the configuration is refused even with `--force`, because the site could not accept
+    /// a ticket grant under it.
     pub fn blocks_forced_push(&self) -> bool {
         matches!(self, Self::Uncontained(_))
     }
 
-    /// A patch is a single change by a command. It cannot be forced, so fewer consequences block
-    /// it.
+    /// True if this consequence also blocks a patch, which is a single edit made by a command. A
+    /// patch cannot be forced, so fewer consequences block it than block a push.
     fn blocks_patch(&self) -> bool {
         matches!(
             self,
@@ -212,9 +215,11 @@ impl Consequence {
                 )
             }
             Self::ProtectionDisabled { protection } => match protection {
-                Protection::Fencing => "two nodes can run the same resource".to_owned(),
-                Protection::Quorum => "two halves of the site can run the same resource".to_owned(),
-                Protection::Recovery => "a resource that fails stays down".to_owned(),
+                SiteSafeguard::Fencing => "two nodes can run the same resource".to_owned(),
+                SiteSafeguard::Quorum => {
+                    "two halves of the site can run the same resource".to_owned()
+                }
+                SiteSafeguard::Recovery => "a resource that fails stays down".to_owned(),
             },
             Self::StopsResources { resources, .. } => {
                 format!("{} stopped", join_names_with_verb(resources))
@@ -304,14 +309,14 @@ impl fmt::Display for Consequence {
                 write!(f, "no fence device names {} any more", join_names(names))
             }
             Self::ProtectionDisabled { protection } => f.write_str(match protection {
-                Protection::Fencing => {
+                SiteSafeguard::Fencing => {
                     "stonith-enabled=false: a node that is lost would not be switched off before \
                      another one takes over"
                 }
-                Protection::Quorum => {
+                SiteSafeguard::Quorum => {
                     "no-quorum-policy=ignore: if the site splits, each half would run everything"
                 }
-                Protection::Recovery => {
+                SiteSafeguard::Recovery => {
                     "maintenance-mode=true: the site would start, stop and recover nothing"
                 }
             }),
@@ -346,7 +351,8 @@ impl fmt::Display for Consequence {
     }
 }
 
-/// The site's CIB with a new configuration, adjusted to the nodes that really exist.
+/// Returns a copy of `live` with the configuration section of `new`. Its node entries are corrected
+/// to match `node_list`.
 pub(crate) fn merge_configuration(
     live: &Document,
     new: &Document,
@@ -454,7 +460,7 @@ fn check_nodes(live: &Document, new: &Document, node_list: &NodeList) -> Vec<Con
     consequences
 }
 
-/// The type of each primitive's agent, or else its template.
+/// Maps each primitive's id to its agent type, or to its template's id if it has no type.
 fn agent_types(doc: &Document) -> BTreeMap<&str, &str> {
     let elements = doc.root().children_named("configuration").flat_map(Element::descendants);
     let elements = elements.filter(|e| e.name() == "primitive");
@@ -462,37 +468,45 @@ fn agent_types(doc: &Document) -> BTreeMap<&str, &str> {
 }
 
 fn check_ticket_dependencies(live: &Document, after: &Document) -> Vec<Consequence> {
-    let (old_ties, new_ties) = (ticket_dependencies(live), ticket_dependencies(after));
+    let (old_dependencies, new_dependencies) =
+        (ticket_dependencies(live), ticket_dependencies(after));
     let mut lost: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    let free = tierce_cib::views::ticket_deps::resources_without_ticket(after);
-    // A new resource without a ticket may be a deleted one with the same agent, under a new name.
+    let without_ticket = tierce_cib::views::ticket_deps::resources_without_ticket(after);
+    // Detect renames: if a resource disappears and a new one with the same agent has no ticket,
+    // assume that it is the same resource and has lost its ticket dependency.
     let (old_agents, new_agents) = (agent_types(live), agent_types(after));
-    let added = new_ties.iter().filter(|(id, tied)| {
-        !old_ties.contains_key(*id) && tied.tickets.is_empty() && free.contains(tied.top_level_id)
+    let added = new_dependencies.iter().filter(|(id, dependencies)| {
+        !old_dependencies.contains_key(*id)
+            && dependencies.tickets.is_empty()
+            && without_ticket.contains(dependencies.top_level_id)
     });
-    let added: BTreeMap<_, _> = added.map(|(id, tied)| (new_agents.get(id), tied)).collect();
-    for (id, tied) in &old_ties {
+    let added: BTreeMap<_, _> =
+        added.map(|(id, dependencies)| (new_agents.get(id), dependencies)).collect();
+    for (id, dependencies) in &old_dependencies {
         let renamed = || added.get(&old_agents.get(id)).copied();
-        let Some(new) = new_ties.get(id).or_else(renamed) else { continue };
-        for (ticket, hold) in &tied.tickets {
-            if new.tickets.get(ticket) < Some(hold) {
+        let Some(new) = new_dependencies.get(id).or_else(renamed) else { continue };
+        for (ticket, strength) in &dependencies.tickets {
+            if new.tickets.get(ticket) < Some(strength) {
                 lost.entry(ticket).or_default().insert(new.top_level_id);
             }
         }
     }
     let owned = |names: BTreeSet<&str>| names.into_iter().map(str::to_owned).collect::<Vec<_>>();
-    let untied: BTreeSet<&str> = lost.values().flatten().copied().collect();
-    let free = &free - &untied;
+    let losing_ticket: BTreeSet<&str> = lost.values().flatten().copied().collect();
+    let without_ticket = &without_ticket - &losing_ticket;
     let has_tickets = |all: &BTreeMap<&str, TicketDependencies<'_>>| {
-        all.values().any(|tied| !tied.tickets.is_empty())
+        all.values().any(|dependencies| !dependencies.tickets.is_empty())
     };
     let states = live.root().child("status").and_then(|status| status.child("tickets"));
     let has_ticket_state = states.is_some_and(|tickets| tickets.child("ticket_state").is_some());
     let mut consequences: Vec<Consequence> = lost
         .into_iter()
         .map(|(ticket, resources)| {
-            let tied = new_ties.values().filter(|tied| resources.contains(tied.top_level_id));
-            let other_tickets = tied.flat_map(|tied| tied.tickets.keys().copied());
+            let dependencies = new_dependencies
+                .values()
+                .filter(|dependencies| resources.contains(dependencies.top_level_id));
+            let other_tickets =
+                dependencies.flat_map(|dependencies| dependencies.tickets.keys().copied());
             let other_tickets = other_tickets.filter(|name| *name != ticket).collect();
             let (resources, ticket) = (owned(resources), ticket.to_owned());
             Consequence::TicketDependencyLost {
@@ -502,13 +516,16 @@ fn check_ticket_dependencies(live: &Document, after: &Document) -> Vec<Consequen
             }
         })
         .collect();
-    if !free.is_empty() && (has_ticket_state || has_tickets(&old_ties) || has_tickets(&new_ties)) {
-        consequences.push(Consequence::NoTicket { resources: owned(free) });
+    if !without_ticket.is_empty()
+        && (has_ticket_state || has_tickets(&old_dependencies) || has_tickets(&new_dependencies))
+    {
+        consequences.push(Consequence::NoTicket { resources: owned(without_ticket) });
     }
     consequences
 }
 
-/// The nodes that fence devices name. `None` if a device has no host list and may know all nodes.
+/// Returns the nodes in the host lists and host maps of all fence devices. Returns `None` if a
+/// device has neither, because that device may be able to fence any node.
 fn fenceable_nodes(doc: &Document) -> Option<BTreeSet<&str>> {
     let mut named = BTreeSet::new();
     let resources = doc.root().child("configuration").and_then(|c| c.child("resources"));
@@ -544,16 +561,16 @@ fn check_protections(live: &Document, after: &Document, now: Moment) -> Vec<Cons
         let (ids, context) =
             (IdIndex::new(doc), RuleContext { now: Some(now), ..RuleContext::default() });
         let options = ClusterOptions::from_document(doc, &ids, &context);
-        Protection::ALL.map(|protection| protection.is_disabled(&options))
+        SiteSafeguard::ALL.map(|protection| protection.is_disabled(&options))
     };
     if !live.root().descendants().any(|e| e.name() == "primitive") {
-        // The first configuration of a site takes nothing from anybody.
+        // The site has no resources yet, so disabling a safeguard endangers nothing that runs.
         return Vec::new();
     }
     let (was_disabled, is_disabled) = (disabled(live), disabled(after));
-    let lost = Protection::ALL.into_iter().zip(was_disabled.into_iter().zip(is_disabled));
+    let lost = SiteSafeguard::ALL.into_iter().zip(was_disabled.into_iter().zip(is_disabled));
     lost.filter(|(_, (was_disabled, is_disabled))| *is_disabled && !was_disabled)
-        .map(|(by, _)| Consequence::ProtectionDisabled { protection: by })
+        .map(|(safeguard, _)| Consequence::ProtectionDisabled { protection: safeguard })
         .collect()
 }
 
@@ -615,8 +632,9 @@ fn count_active_instances(doc: &Document, now: Moment) -> BTreeMap<String, usize
     counts
 }
 
-/// Collects all attribute values of the top-level elements that differ between two configurations.
-/// The change counts as mentioning anything that these values name.
+/// Collects all attribute values of the resources, constraints and other section entries that
+/// differ between two configurations. If the name of a resource or node is among these values, the
+/// change counts as mentioning it.
 fn changed_values(live: &Document, after: &Document) -> BTreeSet<String> {
     let parts = |doc: &Document| -> BTreeMap<String, Vec<String>> {
         let sections = doc.root().child("configuration").into_iter().flat_map(Element::children);
@@ -658,7 +676,7 @@ fn check_planned_disruptions(live: &Document, after: &Document, now: Moment) -> 
         (is_removed(id) || stops_all(&new_plan)) && !stops_all(&live_plan)
     };
     let is_intended = |id: &String| {
-        let top = configured.get(id.as_str()).map(|tied| tied.top_level_id);
+        let top = configured.get(id.as_str()).map(|dependencies| dependencies.top_level_id);
         let hosts = new_plan.stopped_on.get(id).into_iter().flatten();
         let mut names = hosts.map(String::as_str).chain(top).chain([id.as_str()]);
         names.any(|name| mentioned.contains(name))

@@ -1,9 +1,11 @@
 //! Decides which nodes are not switched off, whatever the configuration and the plan say.
 //!
 //! A site that switches off its own majority has no service left to protect. A plan that asks for
-//! that is nearly always a mistake, such as a wrong file or parameter. So a plan may switch off
-//! live members only while the rest keeps quorum. Also, a machine that nobody has seen since the
-//! site started is probably still booting, as the others just were.
+//! that nearly always comes from a mistake, such as a wrong file or parameter. So a plan may switch
+//! off live members only while the rest keeps quorum.
+//!
+//! A node that has not been seen since the site started is also spared for a grace period, because
+//! it is probably still booting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -74,7 +76,7 @@ pub(crate) struct FencingContext<'a> {
     pub(crate) unseen_nodes: BTreeSet<&'a str>,
     /// Nodes whose fencing was requested explicitly, through the `terminate` attribute.
     pub(crate) requested_targets: BTreeSet<&'a str>,
-    /// Unix time in seconds. `None` outside the grace period.
+    /// When the boot grace period ends, as Unix time in seconds. `None` outside that period.
     pub(crate) boot_grace_end: Option<i64>,
 }
 
@@ -101,7 +103,8 @@ impl FencingContext<'_> {
     }
 }
 
-/// `planned` maps each node that the plan would fence to the reason.
+/// Returns the planned fencings that must not be executed. `planned` maps the name of each target
+/// node to the scheduler's reason for fencing it.
 pub(crate) fn select_withheld(
     context: &FencingContext<'_>,
     planned: &BTreeMap<String, String>,
@@ -111,7 +114,8 @@ pub(crate) fn select_withheld(
     let online: Vec<&str> = online.collect();
     let requested = online.iter().copied().filter(|name| context.requested_targets.contains(name));
     let requested: Vec<&str> = requested.collect();
-    // An operator's request covers only the named nodes, and must leave quorum too.
+    // If fencing all online targets would cost quorum, allow just those that an operator has
+    // requested, provided that the other nodes keep quorum.
     let allowed: &[&str] = match () {
         () if online.is_empty() || context.has_quorum_without(&online) => &online,
         () if !requested.is_empty() && context.has_quorum_without(&requested) => &requested,

@@ -1,4 +1,5 @@
-//! A node's inputs and effects.
+//! The interface of the `Node` state machine: the inputs that its driver feeds in, and the effects
+//! that the driver must execute.
 
 use std::time::Duration;
 
@@ -17,8 +18,8 @@ use crate::journal::{Journal, JournalHead, JournalWrite};
 use crate::message::NodeCommand;
 use crate::node_list::NodeList;
 
-/// Marks the history entry of a fencing that is still in progress, as the suffix of its result.
-/// Nodes of all releases write this exact text.
+/// The `result` of a fencing history entry ends with this text while the fencing is in progress. Do
+/// not change the text, because nodes of other releases write it too.
 pub const FENCING_PENDING_SUFFIX: &str = "begun, and nobody has told how it ended";
 
 #[derive(Debug, Clone, Copy)]
@@ -36,12 +37,13 @@ pub struct HeldLease {
     /// A term older than the one in the CIB is refused.
     pub term: u64,
     /// When the ticket's resources start to stop unless the lease is renewed, on
-    /// `ClockReading::monotonic`. Sender and receiver share one machine, so a delay between them
-    /// does not matter.
+    /// `ClockReading::monotonic`. An absolute time works because the lease holder runs on the same
+    /// machine as this node. Unlike a duration, it stays correct if the request is delayed.
     pub stop_at: Duration,
     /// The time from `stop_at` until the lease expires and another site may start the resources.
     pub stop_window: Duration,
-    /// The largest drift of any clock, in parts per million. The other nodes allow for it (R16).
+    /// The largest drift of any clock, in parts per million. The other nodes shorten their copy of
+    /// the lease to allow for it (rule R16 of the ticket protocol).
     pub max_drift_ppm: u32,
 }
 
@@ -120,26 +122,27 @@ pub enum Input {
     },
     /// Renews the lease of a ticket that is granted under this term. It never grants a ticket.
     ExtendLease(HeldLease),
-    /// The acting agent restarts a service under a term that it has released only to the nodes. It
-    /// had stopped the service but kept the ticket.
+    /// Allows a released term to be held again. The active agent sends this to restart a service
+    /// that it had stopped on the nodes while the site kept the ticket.
     ReopenTicket {
         request_id: u64,
         ticket: String,
         /// On `ClockReading::monotonic`.
         requested_at: Duration,
     },
-    /// `Some`: an agent is connected and waits to become active. The value is a random id for the
-    /// journal, used if it has none yet. `None`: the agent has exited. An agent that died and came
-    /// back is reported as connected.
+    /// Reports whether a local agent is connected. `Some` means that one waits to become active,
+    /// and carries a random id to use if the journal has no id yet. `None` means that the agent has
+    /// exited. A restarted agent is reported with another `Some`.
     AgentPresence(Option<[u8; 16]>),
-    /// The acting agent writes to its journal; [`Effect::JournalReplicated`] follows.
+    /// The active agent writes to its journal; [`Effect::JournalReplicated`] follows.
     WriteJournal {
         write_id: u64,
         write: JournalWrite,
     },
     /// The ledger's other members have confirmed that nothing is missing from the journal.
     JournalComplete,
-    /// Used when the journal no longer belongs to a voter. Refused while an agent is active.
+    /// Deletes the site's journal, which is obsolete once the site is no longer a voter of the
+    /// ledger. Refused while an agent is active.
     DiscardJournal {
         request_id: u64,
     },
@@ -176,11 +179,13 @@ pub enum Effect {
         action: String,
         reason: String,
     },
-    /// Emitted when the configuration or the fencing history has changed.
+    /// Write the CIB to disk. Emitted when the configuration or the fencing history has changed,
+    /// and after a snapshot was installed.
     PersistCib,
     /// The local agent may act for the site from now on, as long as the ring is quorate.
     ActivateAgent(Box<Journal>),
-    /// Carries the reason. The driver reports `Input::AgentPresence` once the agent has exited.
+    /// Stop the local agent, for the given reason. The driver reports `Input::AgentPresence` once
+    /// the agent has exited.
     StopAgent(String),
     /// Write this change of the journal to disk, with the journal's new head.
     PersistJournal(JournalHead, JournalWrite),
@@ -188,7 +193,7 @@ pub enum Effect {
     /// local disk.
     JournalReplicated {
         write_id: u64,
-        /// The journal's total record count after this write.
+        /// The value of `JournalHead::records_written` after this write.
         last_record: u64,
     },
     Respond {
@@ -216,7 +221,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// The spelling in logs.
+    /// Returns the role's name as it appears in logs.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Joining => "joining",
@@ -230,9 +235,10 @@ impl Role {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{}", self.diagnose())]
 pub enum ChangeError {
-    /// A change that only a minority has could be lost when the partitions merge.
+    /// The ring has no quorum. A change that only a minority has could be lost when the partitions
+    /// merge.
     NoQuorum,
-    /// The ticket has since been granted under a newer term.
+    /// The request is for `term`, but the ticket has already been granted under a newer term.
     StaleTerm {
         term: u64,
         current_term: u64,
@@ -254,9 +260,10 @@ pub enum ChangeError {
     PatchRejected(String),
     /// The ring rejected the message, for this reason.
     NotSubmitted(String),
-    /// A release has overtaken the request to reopen a term, or its sender no longer acts.
+    /// The request to reopen a term is too old, or predates the ticket's latest release, or the
+    /// local agent is no longer active.
     StaleReopen,
-    /// Fencing this node would cost the quorum.
+    /// Fencing the named node would leave the site without quorum.
     NeededForQuorum(String),
     /// These resources may still run under the ticket that was to be released.
     StillActive(Vec<RemainingResource>),

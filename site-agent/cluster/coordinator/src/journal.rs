@@ -1,15 +1,15 @@
-//! The state that the site keeps for its agent: which node's agent acts, and its journal.
+//! The replicated state of the site's agent: on which node it is active, and its journal.
 //!
-//! To other sites, a site is one member of the ticket ledger, and its promises and votes must
-//! outlive any node. So the journal belongs to the site. Each write is a message that all nodes
-//! have before the agent counts it as durable. An agent that takes over on another node continues
-//! as after a restart.
+//! To other sites, a site is one member of the ticket ledger, so its promises and votes must
+//! survive the loss of any node. The journal that stores them is therefore replicated. Each write
+//! is a ring message, and counts as durable only when all ring members have it. An agent that takes
+//! over on another node reads the journal and continues as if it had restarted.
 
 use serde::{Deserialize, Serialize};
 
 use crate::limits::MAX_JOURNAL_WRITE_BYTES;
 
-/// Opaque to the nodes. Only the agent interprets `kind` and `payload`.
+/// One entry of the journal. The nodes only store it; the agent interprets `kind` and `payload`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub kind: u8,
@@ -32,13 +32,13 @@ pub struct JournalHead {
     pub open_count: u64,
     /// Includes records that a checkpoint has since replaced.
     pub records_written: u64,
-    /// The last quorate ring in which the site changed anything. It is stored on disk next to the
-    /// rest, and nodes exchange it in their cards.
+    /// The sequence number of the last quorate ring in which the replica changed. Serde skips it
+    /// because it is written to disk separately, and reaches other nodes in the `ReplicaStamp`.
     #[serde(skip)]
     pub last_quorate_ring: u64,
 }
 
-/// Everything that a member needs to restart.
+/// The durable state from which an agent resumes as the site's member of the ledger.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Journal {
     pub head: JournalHead,
@@ -82,7 +82,8 @@ impl AgentState {
         Self { journal, ..Self::default() }
     }
 
-    /// Makes `node` the active one. A journal that was never opened gets the id `store_id`.
+    /// Makes the agent of `node` the active one. A journal that was never opened gets the id
+    /// `store_id`.
     pub(crate) fn activate(&mut self, node: &str, store_id: [u8; 16]) {
         if self.journal.head.store_id == [0; 16] {
             let head = JournalHead {

@@ -1,10 +1,11 @@
 //! Tracks the time left on the tickets that this site shares with other sites.
 //!
-//! A site holds such a ticket for a limited time, and keeps renewing it. A process on one node does
-//! that, and tells its node the deadline. The other nodes *pull* the time that is left. They count
-//! from when they asked, and slightly faster than their own clock. So their time ends before the
-//! holder's, whatever the network did in between (R16 of the ticket protocol). Time is never
-//! pushed, so a message that waited in a queue cannot extend a lease.
+//! A site holds such a ticket under a lease. A process on one node, the holder, renews the lease
+//! and tells its own node the deadline. The other nodes *pull* the remaining time from that node.
+//! They count it from when they sent the pull, and subtract a margin for clock drift. So their
+//! deadline is never later than the holder's, however long the messages took (rule R16 of the
+//! ticket protocol). The time is never sent unasked, because a delayed message could then extend a
+//! lease.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,8 +23,8 @@ use crate::limits::{MAX_PENDING_PULLS, REVOKE_LEAD_TIME};
 pub(crate) struct LeaseTracker {
     /// Leases that a process on this node holds, by ticket.
     local: BTreeMap<String, HeldLease>,
-    /// Leases pulled from the holder, by ticket: the derived deadline, and the latest response of
-    /// the newest term.
+    /// Leases pulled from the holder, by ticket. Each value has the deadline on this node's clock,
+    /// and the holder's latest response for the newest term.
     delegated: BTreeMap<String, (DelegatedLease, RemainingLease)>,
     /// The send time of each recent pull, by pull id.
     pending_pulls: BTreeMap<u64, Duration>,
@@ -37,8 +38,8 @@ pub(crate) struct LeaseTracker {
 pub(crate) struct RemainingLease {
     ticket: String,
     term: u64,
-    /// The time until the lease expires. It includes `stop_window`, because clocks also drift
-    /// during a stop.
+    /// The time until the lease expires. It includes `stop_window`, so that the receiver's margin
+    /// for clock drift also covers the time in which resources stop.
     remaining: Duration,
     stop_window: Duration,
     max_drift_ppm: u32,
@@ -52,7 +53,7 @@ impl LeaseTracker {
     pub(crate) fn remove(&mut self, ticket: &str) {
         self.local.remove(ticket);
         self.delegated.remove(ticket);
-        // Drop older pulls, so that a late response cannot revive the lease.
+        // Forget all pulls but the latest, so that late responses to them cannot revive the lease.
         self.pending_pulls = self.pending_pulls.split_off(&self.last_pull_id);
     }
 
@@ -71,7 +72,7 @@ impl LeaseTracker {
     }
 
     /// Builds the response to a pull. Omits leases whose `stop_at` has passed.
-    pub(crate) fn remaining_local(&self, now: Duration) -> Vec<RemainingLease> {
+    pub(crate) fn remaining_local_leases(&self, now: Duration) -> Vec<RemainingLease> {
         let response = |HeldLease { ticket, term, stop_at, stop_window, max_drift_ppm }| {
             let remaining = stop_at.saturating_sub(now).saturating_add(stop_window);
             RemainingLease { ticket, term, remaining, stop_window, max_drift_ppm }
@@ -148,11 +149,12 @@ mod tests {
         let (mut holder, mut peer) = (LeaseTracker::default(), LeaseTracker::default());
         holder.insert_local(lease_until(ms(1_000)));
         let pull_id = peer.start_pull(ms(0));
-        let leases = holder.remaining_local(ms(500));
+        let leases = holder.remaining_local_leases(ms(500));
         assert_eq!(leases, pull_response(7, ms(500)));
-        peer.handle_pull_response(pull_id, leases); // counts from the pull at 0, not from its arrival
+        // The 500 ms count from when the pull was sent, at time 0.
+        peer.handle_pull_response(pull_id, leases);
         assert!(peer.stop_at("t", 7).unwrap() < ms(500));
-        assert_eq!(holder.remaining_local(ms(1_000)), []);
+        assert_eq!(holder.remaining_local_leases(ms(1_000)), []);
     }
 
     #[test]
@@ -179,7 +181,7 @@ mod tests {
             ..lease_until(ms(9_000))
         });
         let pull_id = peer.start_pull(ms(0));
-        peer.handle_pull_response(pull_id, holder.remaining_local(ms(0)));
+        peer.handle_pull_response(pull_id, holder.remaining_local_leases(ms(0)));
         assert_eq!(peer.stop_at("t", 7), Some(ms(7_000)));
     }
 }

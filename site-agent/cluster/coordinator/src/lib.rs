@@ -25,12 +25,13 @@
 //! - `acknowledged-stays`: a change of the configuration is acknowledged once every member has it.
 //! - `one-agent`: one agent at a time acts for the site. It has every write that was reported as
 //!   durable to an earlier agent.
-//! - `in-time`: a node starts nothing under a timed ticket unless it knows that time is left. When
-//!   that time is over, it revokes the ticket, whichever other nodes are present.
+//! - `in-time`: a node starts no resource of a leased ticket unless it knows that the lease has
+//!   time left. When that time is over, the node revokes the ticket itself, whichever other nodes
+//!   are present.
 //! - `names-are-the-rings`: no command or action targets a name that is not a node of the site.
 //! - `rest-has-quorum`: no plan switches off so many members that the rest would lose quorum.
-//! - `own-lineage`: when two partitions of a site merge, the one that was quorate last continues.
-//!   The other takes its copy and is probed again.
+//! - `own-lineage`: when two partitions of a site merge, the CIB of the one that was quorate last
+//!   wins. The nodes of the other partition copy that CIB, and their resources are probed again.
 
 #![forbid(unsafe_code)]
 

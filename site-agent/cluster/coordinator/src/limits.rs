@@ -4,7 +4,7 @@
 /// arrives.
 pub const MAX_BUFFERED_MESSAGES: usize = 10_000;
 pub const MESSAGES_PER_DIGEST_CHECK: u64 = 500;
-/// Leaves ample room: a checkpoint of ten thousand tickets takes a few megabytes.
+/// The size limit leaves ample room: a checkpoint of ten thousand tickets takes a few megabytes.
 pub const MAX_JOURNAL_WRITE_BYTES: usize = 64 << 20;
 /// Snapshots and journal writes are split into ring messages of at most this size.
 pub const MAX_CHUNK_BYTES: usize = 1 << 20;
@@ -13,16 +13,19 @@ pub const RECHECK_INTERVAL: std::time::Duration = std::time::Duration::from_mins
 /// How long a machine may take to boot after the site has started, before it counts as dead. After
 /// a power cut all machines boot at once, and some take a minute longer.
 pub const BOOT_GRACE_PERIOD: std::time::Duration = std::time::Duration::from_mins(2);
-/// A push is retried when the status changes while its patch is in flight.
+/// A configuration push is sent as a patch against one CIB version. If the CIB changes while the
+/// patch is in flight, the patch is rebuilt and resent, at most this many times.
 pub const MAX_PUSH_RETRIES: u32 = 50;
 /// The usual interval at which a node queries the remaining lease time.
 pub const MAX_LEASE_PULL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250);
-/// Pulls become more frequent as a lease nears its end, down to this interval.
+/// A node queries the remaining lease time more often as the lease nears its end, down to this
+/// interval.
 pub const MIN_LEASE_PULL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(50);
-/// Responses to pulls older than the latest this many are ignored.
+/// How many of its latest lease queries a node remembers. It ignores responses to older ones.
 pub const MAX_PENDING_PULLS: usize = 32;
-/// How long an operation waits for this node to learn its ticket's lease. The coordinator's timeout
-/// is much longer. Also the maximum age of a reopen request.
+/// How long an operation waits for this node to learn the lease of its ticket before it is
+/// abandoned. The coordinator waits much longer than this for the result. An `Input::ReopenTicket`
+/// is also refused once it is older than this.
 pub const LEASE_WAIT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 /// How long before the guard's deadline the node revokes a ticket. This suffices to deliver the
 /// change, plan and dispatch the stops, even on a busy machine.

@@ -43,9 +43,11 @@ pub(crate) enum Message {
     },
     /// Every node computes its CIB's digest at this point in the message order.
     DigestMark,
-    /// The coordinator's digest at the last mark.
+    /// The digest of the coordinator's CIB at the last `DigestMark`. Each node compares it with its
+    /// own.
     Digest(String),
-    /// The node's replica has diverged. The coordinator sends a snapshot as of this point.
+    /// The replica of `node` differs from the coordinator's. The coordinator responds with a
+    /// snapshot taken at this point in the message order.
     SnapshotRequest {
         node: String,
     },
@@ -53,7 +55,8 @@ pub(crate) enum Message {
     Leaving {
         node: String,
     },
-    /// Queries the remaining time of the leases. Only a node with a local holder responds.
+    /// Queries the remaining time of the leases. Only a node on which a process holds a lease
+    /// responds.
     LeasePull {
         node: String,
         pull_id: u64,
@@ -64,8 +67,8 @@ pub(crate) enum Message {
         pull_id: u64,
         leases: Vec<RemainingLease>,
     },
-    /// `Ok` if nothing runs under the ticket any more. Otherwise lists the resources that could not
-    /// be stopped.
+    /// Reports the end of a ticket's release. `result` is `Ok` if nothing runs under the ticket any
+    /// more, and otherwise lists the resources that could not be stopped.
     ReleaseFinished {
         ticket: String,
         result: Result<(), Vec<RemainingResource>>,
@@ -122,11 +125,12 @@ pub enum NodeCommand {
 pub(crate) struct ReplicaStamp {
     /// The last quorate ring in which the replica was changed.
     pub(crate) last_quorate_ring: u64,
-    /// `admin_epoch`, `epoch`, `num_updates`.
+    /// The CIB's `admin_epoch`, `epoch` and `num_updates`, in that order.
     pub(crate) cib_version: [u64; 3],
     /// The journal's `open_count` and `records_written`.
     pub(crate) journal_position: (u64, u64),
-    /// Covers every version that the replica has had, so equal histories have equal hashes.
+    /// A hash over every version that the replica has had. It tells apart replicas that reached the
+    /// same version by different paths.
     pub(crate) history_hash: u64,
 }
 
@@ -137,7 +141,7 @@ pub(crate) struct NodeCard {
     /// `None` while the node waits for a snapshot.
     pub(crate) stamp: Option<ReplicaStamp>,
     pub(crate) is_coordinator: bool,
-    /// The node has not been in a ring yet. Its replica then comes from disk, and shares no lineage
-    /// with any other.
+    /// True until the node has been in a ring. Its replica then comes from disk, and cannot be
+    /// assumed to equal that of any other node.
     pub(crate) is_newly_started: bool,
 }

@@ -32,7 +32,7 @@ use requests::PendingPush;
 #[derive(Debug)]
 pub struct StoredState {
     pub cib: Document,
-    /// May be outdated, so `Node::new` marks it as incomplete.
+    /// The journal on disk may be outdated, so `Node::new` marks it as incomplete.
     pub journal: Journal,
     pub nodes: NodeList,
     pub vote_rules: VoteRules,
@@ -55,21 +55,23 @@ pub struct Node {
     view: Option<View>,
     coordinator: Option<NodeId>,
     controller: Option<Controller>,
-    /// `Some` while a requested plan waits for `controller_writes` to be delivered. Lists the lost
-    /// tickets.
+    /// `Some` while the controller has requested a plan that has not been computed yet. Holds the
+    /// names of the lost tickets whose resources that plan must stop.
     requested_plan: Option<Vec<String>>,
     /// Tags of the controller's status writes that have not been delivered yet.
     controller_writes: BTreeSet<u64>,
     /// Maps the tag of a submitted message to the id of the request that waits for it.
     pending_requests: BTreeMap<u64, u64>,
-    /// Keyed by tag, and kept so that a push can be retried.
+    /// Configuration pushes whose patch is in flight, by message tag. They are kept for a retry.
     pending_pushes: BTreeMap<u64, PendingPush>,
     /// Messages that the ring refused because its queue was full, by tag.
     retry_queue: BTreeMap<u64, (Bytes, Guarantee)>,
-    undelivered: BTreeMap<u64, (Bytes, Guarantee)>,
-    /// Ids of the members that joined this ring from another lineage, and need a snapshot.
+    undelivered_messages: BTreeMap<u64, (Bytes, Guarantee)>,
+    /// Ids of the members that needed a snapshot when this ring formed, because they have just
+    /// started or come from another partition than the winning replica.
     joiners: Vec<u32>,
-    /// Sent one at a time: each chunk follows the delivery of the previous one.
+    /// The snapshot chunks that remain to be sent. Each is submitted when the previous one has been
+    /// delivered.
     outgoing_snapshot: VecDeque<Message>,
     incoming_snapshot: Vec<u8>,
     /// Keyed by call id.
@@ -90,7 +92,7 @@ pub struct Node {
     pending_claim: Option<u64>,
     /// Maps the tag of a write's last chunk to the agent's write id.
     pending_journal_writes: BTreeMap<u64, u64>,
-    unconfirmed: Vec<UnconfirmedResult>,
+    unconfirmed_results: Vec<UnconfirmedResult>,
     fencing: FencingState,
     last_tag: u64,
     messages_since_digest: u64,
@@ -114,7 +116,7 @@ impl Node {
             pending_requests: BTreeMap::new(),
             pending_pushes: BTreeMap::new(),
             retry_queue: BTreeMap::new(),
-            undelivered: BTreeMap::new(),
+            undelivered_messages: BTreeMap::new(),
             joiners: Vec::new(),
             outgoing_snapshot: VecDeque::new(),
             incoming_snapshot: Vec::new(),
@@ -128,7 +130,7 @@ impl Node {
             is_agent_stopping: false,
             pending_claim: None,
             pending_journal_writes: BTreeMap::new(),
-            unconfirmed: Vec::new(),
+            unconfirmed_results: Vec::new(),
             fencing: FencingState::new(stored.nodes, stored.vote_rules),
             last_tag: 0,
             messages_since_digest: 0,
@@ -174,7 +176,7 @@ impl Node {
     pub fn poll_deadline(&self) -> Option<Duration> {
         let controller = self.controller.as_ref().and_then(Controller::poll_deadline);
         let timed =
-            self.timed_tickets().filter_map(|(ticket, term)| self.leases.revoke_at(ticket, term));
+            self.leased_tickets().filter_map(|(ticket, term)| self.leases.revoke_at(ticket, term));
         let pull = self.next_pull_at();
         let deferrals = self.deferred_operations.iter().map(|deferred| deferred.deadline);
         controller.into_iter().chain(timed).chain(pull).chain(deferrals).min()
@@ -258,8 +260,8 @@ impl Node {
                 self.request_replan(clock, "the list of nodes was read again".to_owned());
             }
             Input::Leave => {
-                let leaves = Message::Leaving { node: self.name.clone() };
-                self.submit(&leaves, Guarantee::Agreed);
+                let leaving = Message::Leaving { node: self.name.clone() };
+                self.submit(&leaving, Guarantee::Agreed);
             }
             Input::Tick => self.step_controller(clock, controller::Input::Tick),
         }
@@ -267,8 +269,6 @@ impl Node {
         self.poll_leases(clock.monotonic);
         self.claim_or_resign_agent_role();
     }
-
-    // ---- sending ------------------------------------------------------------------------------
 
     fn submit(&mut self, message: &Message, guarantee: Guarantee) -> u64 {
         self.last_tag += 1;
@@ -281,12 +281,12 @@ impl Node {
     }
 
     fn submit_encoded(&mut self, tag: u64, payload: Bytes, guarantee: Guarantee) {
-        self.undelivered.insert(tag, (payload.clone(), guarantee));
+        self.undelivered_messages.insert(tag, (payload.clone(), guarantee));
         self.effects.push_back(Effect::Submit { tag, payload, guarantee });
     }
 
     fn handle_submit_refused(&mut self, tag: u64, reason: SubmitRefusal) {
-        let Some(message) = self.undelivered.remove(&tag) else { return };
+        let Some(message) = self.undelivered_messages.remove(&tag) else { return };
         match reason {
             // Retry after the next delivery, which frees room.
             SubmitRefusal::QueueFull => drop(self.retry_queue.insert(tag, message)),
@@ -314,7 +314,8 @@ impl Node {
         self.effects.push_back(Effect::Alarm(text));
     }
 
-    /// The card that identifies this node to the others in every ring, including the first.
+    /// Encodes the `NodeCard`, which tells the other nodes this node's name and replica version.
+    /// The driver also needs it at startup, to form the first ring.
     pub fn encode_card(&self) -> Bytes {
         let (name, stamp) = (self.name.clone(), self.replica.stamp());
         let (is_coordinator, is_newly_started) = (self.controller.is_some(), self.view.is_none());
@@ -327,8 +328,6 @@ impl Node {
         self.effects.push_back(Effect::SetCard(card));
     }
 
-    // ---- views --------------------------------------------------------------------------------
-
     fn handle_view(&mut self, clock: ClockReading, view: View) {
         let is_same_ring = self.view.as_ref().is_some_and(|before| before.ring == view.ring);
         let departed = view.left.clone();
@@ -339,14 +338,17 @@ impl Node {
         }
         if !is_same_ring {
             self.fencing.withheld.clear();
-            // The coordinator that sent these operations may no longer track them.
+            // Abandon the deferred operations, because the coordinator may change with the ring and
+            // would then not know about them.
             for DeferredOperation { call, operation, .. } in
                 std::mem::take(&mut self.deferred_operations)
             {
                 self.abandon_operation(call, &operation);
             }
             self.handle_new_ring();
-            // A node that restarted before a ring formed without it has also lost its commands.
+            // Report previous members that rejoin as lost too. A node can restart so quickly that
+            // it never appears in `departed`, but it has still forgotten the commands that it was
+            // running.
             let lost = departed.iter().map(|id| id.0).chain(self.joiners.clone());
             for name in lost.filter_map(|id| names.get(&id)) {
                 self.step_controller(clock, controller::Input::NodeLost { node: name.clone() });
@@ -443,7 +445,8 @@ impl Node {
         }
     }
 
-    /// Creates the controller if this node has become the coordinator, and drops it otherwise.
+    /// Creates the controller if this node has become the coordinator, and drops it if the node is
+    /// no longer the coordinator.
     fn update_role(&mut self) {
         let before = self.role();
         let coordinates = self.coordinator == Some(self.id) && !self.replica.is_awaiting_snapshot();
@@ -451,7 +454,8 @@ impl Node {
             self.controller = None;
             self.requested_plan = None;
         } else if self.controller.is_none() {
-            // Call ids are never reused, because ring sequence numbers only grow.
+            // Derive the first call id from the ring's sequence number, which only grows. So this
+            // controller does not reuse the call ids of an earlier one.
             self.controller =
                 Some(Controller::new(self.ring_state().seq << 24, self.releasing_tickets()));
         }
@@ -465,18 +469,17 @@ impl Node {
         let known = is_true(self.replica.cib().root().attr("have-quorum"));
         if self.controller.is_some() && known != quorate {
             let quorum = Message::Status(vec![StatusChange::Quorum(quorate)]);
-            // Do not plan until this is delivered: without quorum, no node may be fenced.
+            // Tracking the tag delays the next plan until the CIB shows the new quorum state. A
+            // plan based on the old state could fence nodes without quorum.
             let tag = self.submit(&quorum, Guarantee::Agreed);
             self.controller_writes.insert(tag);
         }
     }
 
-    // ---- messages -----------------------------------------------------------------------------
-
     fn handle_delivery(&mut self, clock: ClockReading, delivery: &Delivery) {
         if let Some(tag) = delivery.local_tag {
-            self.undelivered.remove(&tag);
-            self.pending_claim = self.pending_claim.filter(|seeking| *seeking != tag);
+            self.undelivered_messages.remove(&tag);
+            self.pending_claim = self.pending_claim.filter(|claim_tag| *claim_tag != tag);
         }
         for (tag, (payload, guarantee)) in std::mem::take(&mut self.retry_queue) {
             self.submit_encoded(tag, payload, guarantee);
@@ -509,7 +512,7 @@ impl Node {
                 return;
             }
             Message::LeasePull { node, pull_id } => {
-                let leases = self.leases.remaining_local(clock.monotonic);
+                let leases = self.leases.remaining_local_leases(clock.monotonic);
                 if !leases.is_empty() {
                     let response = Message::LeaseResponse { to: node, pull_id, leases };
                     self.submit(&response, Guarantee::Agreed);
@@ -556,7 +559,7 @@ impl Node {
         match self.replica.install_snapshot(&std::mem::take(&mut self.incoming_snapshot), stamp) {
             Err(e) => self.raise_alarm(format!("the copy of the CIB is damaged: {e}")),
             Ok(buffered) => {
-                self.resubmit_missing_fencings(&before);
+                self.resubmit_missing_fencing_history(&before);
                 self.record_membership();
                 self.refresh_granted_tickets();
                 self.effects.push_back(Effect::PersistCib);
@@ -655,7 +658,8 @@ impl Node {
             }
             Message::SnapshotRequest { node } => {
                 if node == self.name {
-                    // No node is new in this ring, so the membership in the snapshot is correct.
+                    // Installing a snapshot resets the state of all `joiners`. That was already
+                    // done when this ring formed, and must not be repeated.
                     self.joiners.clear();
                     self.incoming_snapshot.clear();
                     self.replica.await_snapshot();
@@ -695,15 +699,15 @@ impl Node {
         if let Some(request_id) = local_tag.and_then(|tag| self.pending_requests.remove(&tag)) {
             self.respond(request_id, Ok(()));
         }
-        // A fencing record is only informational and does not invalidate a plan. So the
-        // actions that follow the fencing begin at once.
-        let (history, joiners): (Vec<_>, Vec<_>) = changes
+        // Fencing history entries are only informational, so they trigger no new plan. This lets
+        // the actions that wait for the fencing begin at once.
+        let (history, other_changes): (Vec<_>, Vec<_>) = changes
             .iter()
             .partition(|change| matches!(change, StatusChange::FencingHistoryEntry(_)));
         if !history.is_empty() {
             self.effects.push_back(Effect::PersistCib);
         }
-        if !is_controller_write && !joiners.is_empty() {
+        if !is_controller_write && !other_changes.is_empty() {
             self.request_replan(clock, "the status has changed".to_owned());
         }
     }
@@ -711,8 +715,6 @@ impl Node {
     fn cib_digest(&self) -> String {
         tierce_cib::canonical::patch_digest(self.replica.cib().root())
     }
-
-    // ---- the coordinator ----------------------------------------------------------------------
 
     fn request_replan(&mut self, clock: ClockReading, reason: String) {
         self.step_controller(clock, controller::Input::ClusterChanged { reason });
@@ -728,24 +730,23 @@ impl Node {
     }
 
     fn apply_controller_effect(&mut self, clock: ClockReading, effect: controller::Effect) {
-        use controller::Effect as Wanted;
         let (call, to, command) = match effect {
-            Wanted::RequestPlan { lost_tickets: lost, .. } => {
+            controller::Effect::RequestPlan { lost_tickets: lost, .. } => {
                 return self.requested_plan = Some(lost);
             }
-            Wanted::WriteStatus(change) => {
+            controller::Effect::WriteStatus(change) => {
                 let tag = self.submit(&Message::Status(vec![change]), Guarantee::Agreed);
                 self.controller_writes.insert(tag);
                 return;
             }
-            Wanted::Notify(event) => {
+            controller::Effect::Notify(event) => {
                 if let ControllerEvent::FencingAbandoned { node, attempts } = &event {
                     self.handle_fencing_abandoned(node, *attempts);
                 }
                 let release = match &event {
                     ControllerEvent::TicketReleased { ticket } => Some((ticket.clone(), Ok(()))),
-                    ControllerEvent::ReleaseFailed { ticket, still_active: remains } => {
-                        Some((ticket.clone(), Err(remains.clone())))
+                    ControllerEvent::ReleaseFailed { ticket, still_active } => {
+                        Some((ticket.clone(), Err(still_active.clone())))
                     }
                     _ => None,
                 };
@@ -754,21 +755,23 @@ impl Node {
                 }
                 return self.effects.push_back(Effect::ControllerEvent(event));
             }
-            Wanted::Fence { call, node, action } => {
+            controller::Effect::Fence { call, node, action } => {
                 return self.start_fencing(clock, call.0, node, action);
             }
-            Wanted::Execute { call, node, operation } => {
+            controller::Effect::Execute { call, node, operation } => {
                 (call, node, NodeCommand::Operation(operation))
             }
-            Wanted::CancelRecurring { call, node, rsc, task, interval_ms: interval } => {
-                (call, node, NodeCommand::CancelRecurring { rsc, task, interval_ms: interval })
+            controller::Effect::CancelRecurring { call, node, rsc, task, interval_ms } => {
+                (call, node, NodeCommand::CancelRecurring { rsc, task, interval_ms })
             }
-            Wanted::Interrupt { call, node } => {
+            controller::Effect::Interrupt { call, node } => {
                 (call, node, NodeCommand::Interrupt { call: call.0 })
             }
-            Wanted::Leave { call, node } => (call, node, NodeCommand::Leave),
+            controller::Effect::Leave { call, node } => (call, node, NodeCommand::Leave),
         };
-        // Remove a cancelled operation from the history, or the next plan would count it as done.
+        // Compute the history change that accompanies the command. A new operation may be recorded
+        // as pending. A cancelled recurring operation is removed, or the next plan would assume
+        // that it still runs.
         let pending = match &command {
             NodeCommand::Operation(operation) => {
                 operation.pending_change(clock.wall.epoch_seconds())

@@ -33,7 +33,7 @@ impl NodeList {
         self.0.iter().find(|(_, known)| *known == name).map(|(number, _)| *number)
     }
 
-    /// Ordered by node id.
+    /// Yields the names in ascending order of node id.
     pub(crate) fn names(&self) -> impl DoubleEndedIterator<Item = &str> {
         self.0.values().map(String::as_str)
     }
@@ -85,7 +85,7 @@ pub(crate) fn unknown_node_names<'a>(doc: &'a Document, node_list: &NodeList) ->
 enum NodeMismatch {
     /// The element names no real node, or is a duplicate.
     Superfluous(NodeId),
-    /// The element has another node's id. Carries the correct one.
+    /// The `node` element has an id that belongs to another node. The `u32` is its correct id.
     WrongId(NodeId, u32),
     /// A node that has been in the ring has no `node` element.
     Missing(u32, String),
@@ -121,8 +121,8 @@ pub(crate) fn matches_node_list(doc: &Document, node_list: &NodeList) -> bool {
     find_mismatches(doc, node_list).is_empty()
 }
 
-/// Corrects a CIB's nodes. The result is the same on every node, because it depends only on the
-/// copy and the node list.
+/// Corrects the node entries of `doc` to match `node_list`. The result depends only on the
+/// arguments, so all replicas stay identical.
 pub(crate) fn reconcile_nodes(doc: &mut Document, node_list: &NodeList) {
     for mismatch in find_mismatches(doc, node_list) {
         match mismatch {

@@ -4,7 +4,7 @@
 //! snapshot. Messages that arrive meanwhile are buffered, and applied on top of that snapshot.
 
 use tierce_cib::patch::{ApplyError, apply};
-use tierce_cib::version::{ChangeScope as Part, Version};
+use tierce_cib::version::{ChangeScope, Version};
 use tierce_cib::xml::{Document, Element, ParseError};
 use tierce_scheduler::history::{self, NodePresence, StatusChange};
 
@@ -34,11 +34,12 @@ pub(crate) struct Replica {
     cib: Document,
     agent_state: AgentState,
     stamp: ReplicaStamp,
-    /// `Some` while the node waits for a snapshot.
+    /// The messages delivered while the node waits for a snapshot. `None` if it is not waiting.
     buffered: Option<Vec<DeliveredMessage>>,
 }
 
-/// Keeps the circumstances of the delivery, because a buffered message is applied later.
+/// A message and the state of the ring at its delivery. That state is stored because it may have
+/// changed by the time a buffered message is applied.
 #[derive(Debug, Clone)]
 pub(crate) struct DeliveredMessage {
     pub(crate) message: Message,
@@ -73,7 +74,7 @@ impl Replica {
     }
 
     /// Copies the last quorate ring from the stamp into the journal head, which is persisted.
-    pub(crate) fn copy_ring_to_journal(&mut self) {
+    pub(crate) fn copy_quorate_ring_to_journal_head(&mut self) {
         self.agent_state.journal.head.last_quorate_ring = self.stamp.last_quorate_ring;
     }
 
@@ -159,7 +160,7 @@ impl Replica {
             history::apply_status_changes(&mut self.cib, changes);
         }
         if let Ok(version) = Version::from_element(self.cib.root()) {
-            version.bumped(Part::Status).write_to(&mut self.cib);
+            version.bumped(ChangeScope::Status).write_to(&mut self.cib);
         }
         self.update_stamp(ring);
     }
@@ -167,7 +168,7 @@ impl Replica {
     pub(crate) fn reconcile_nodes(&mut self, node_list: &NodeList, ring: RingState) {
         reconcile_nodes(&mut self.cib, node_list);
         if let Ok(version) = Version::from_element(self.cib.root()) {
-            version.bumped(Part::Status).write_to(&mut self.cib);
+            version.bumped(ChangeScope::Status).write_to(&mut self.cib);
         }
         self.update_stamp(ring);
     }
@@ -195,9 +196,10 @@ impl Replica {
             });
     }
 
-    /// Writes the ring's members into the status. The result is the same on every node, because it
-    /// depends only on the members and the replica. `joiners` come from another lineage, so their
-    /// state is unknown.
+    /// Records the ring's members as online in the status section, and previous members as lost.
+    /// Every node computes the same changes, so no message is needed. `joiners` are the ids of the
+    /// members that have just started or come from another partition, so that the state of their
+    /// resources is unknown.
     pub(crate) fn record_membership(
         &mut self,
         members: &[(u32, String)],
@@ -216,8 +218,8 @@ impl Replica {
         for (id, name) in members {
             let node = name.clone();
             if joiners.contains(id) {
-                // Mark a joiner as left first, so that whatever it ran under another CIB is probed
-                // again.
+                // Mark a joiner as left first. This discards what the CIB knew about its resources,
+                // so they are probed again.
                 changes.push(StatusChange::NodePresence {
                     node: node.clone(),
                     presence: NodePresence::Left,

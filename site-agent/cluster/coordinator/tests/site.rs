@@ -259,7 +259,7 @@ fn ticket_lease(term: u64, until: Duration) -> HeldLease {
     }
 }
 
-/// Acquires or renews the ticket from `machine`. Returns the lease's expiry time in ms.
+/// Acquires or renews the ticket `t` from `machine`. Returns the lease's `stop_at` in ms.
 fn hold_ticket(site: &mut SimSite, machine: usize, term: u64) -> u64 {
     let until = Duration::from_nanos(site.now) + Duration::from_millis(LEASE_MS);
     site.send_input(
@@ -363,7 +363,8 @@ fn release_completes_after_stop_even_if_coordinator_dies() {
 
 #[test]
 fn release_after_cleanup_still_waits_for_resource_to_stop() {
-    // The release comes before, during and after the probe.
+    // Deleting the history triggers a probe of `r1`. The pauses place the release before, during
+    // and after that probe.
     for (pause, cut) in [(0, false), (4, false), (12, false), (60, false), (0, true)] {
         let mut site = site_with_ticket(3);
         site.run_until_settled(20_000);

@@ -19,8 +19,8 @@ use crate::error::NodeRuntimeError;
 use crate::limits::MIN_RECURRING_INTERVAL;
 use crate::settings::NodeSettings;
 
-/// The feature set reported to resource agents. They use it to know which options the commands
-/// have.
+/// The Pacemaker feature set that is reported to resource agents. They infer from it which options
+/// commands such as `crm_attribute` support.
 const CRM_FEATURE_SET: &str = "3.19.0";
 
 /// The executor, with the environment and tickets under which it runs resource agents.
@@ -29,49 +29,55 @@ pub(crate) struct ActionExecutor {
     pub(crate) executor: Executor,
     /// Points resource agents to the Pacemaker-compatible commands and to the control socket.
     pub(crate) extra_env: Arc<BTreeMap<String, String>>,
-    /// The timed tickets that cover the operation.
+    /// The leased tickets that the operation's resource depends on. Empty until `with_tickets` sets
+    /// them.
     tickets: Vec<String>,
 }
 
 impl ActionExecutor {
-    /// Creates the commands that resource agents call, and tells the agents where they are. Only
-    /// the node's own process may call this, because the commands are links to the calling program.
-    pub(crate) fn new(file: &NodeSettings) -> Result<Self, NodeRuntimeError> {
-        let dir = file.state_dir.join("commands");
+    /// Creates the executor, and the links through which resource agents call commands such as
+    /// `crm_attribute`. Only the node process may call this, because the links point to the running
+    /// executable.
+    pub(crate) fn new(node_settings: &NodeSettings) -> Result<Self, NodeRuntimeError> {
+        let dir = node_settings.state_dir.join("commands");
         let result = crate::commands::create_command_links(&dir);
         result.map_err(|source| NodeRuntimeError::CommandLinks { dir, source })?;
-        Self::resume(file, Duration::MAX)
+        Self::resume(node_settings, Duration::MAX)
     }
 
-    /// Takes over from an earlier process of the node, whose actions may continue for
-    /// `grace_period`.
+    /// Creates an executor that takes over from an earlier node process. Actions that the earlier
+    /// process left running may continue for `grace_period`.
     pub(crate) fn resume(
-        file: &NodeSettings,
+        node_settings: &NodeSettings,
         grace_period: Duration,
     ) -> Result<Self, NodeRuntimeError> {
-        Self::with_executor(file, |settings| Executor::resume_after_restart(settings, grace_period))
+        Self::with_executor(node_settings, |settings| {
+            Executor::resume_after_restart(settings, grace_period)
+        })
     }
 
     /// For use alongside a running node, which has already created the command links.
-    pub(crate) fn for_external_process(file: &NodeSettings) -> Result<Self, NodeRuntimeError> {
-        Self::with_executor(file, Executor::new)
+    pub(crate) fn for_external_process(
+        node_settings: &NodeSettings,
+    ) -> Result<Self, NodeRuntimeError> {
+        Self::with_executor(node_settings, Executor::new)
     }
 
     fn with_executor(
-        file: &NodeSettings,
+        node_settings: &NodeSettings,
         executor: impl FnOnce(tierce_executor::Settings) -> tierce_executor::Result<Executor>,
     ) -> Result<Self, NodeRuntimeError> {
-        let mut settings = tierce_executor::Settings::new(&file.node);
-        settings.owner = file.state_dir.display().to_string();
+        let mut settings = tierce_executor::Settings::new(&node_settings.node);
+        settings.owner = node_settings.state_dir.display().to_string();
         settings.max_parallel_actions = crate::limits::MAX_PARALLEL_ACTIONS;
-        if let Some(root) = &file.ocf_root {
+        if let Some(root) = &node_settings.ocf_root {
             settings.ocf_root.clone_from(root);
         }
-        let dir = file.state_dir.join("commands").display().to_string();
+        let dir = node_settings.state_dir.join("commands").display().to_string();
         settings.search_path = format!("{dir}:{}", settings.search_path);
         let env = [
             ("HA_SBIN_DIR", dir),
-            (crate::commands::SOCKET_ENV_VAR, file.control_socket.display().to_string()),
+            (crate::commands::SOCKET_ENV_VAR, node_settings.control_socket.display().to_string()),
             ("OCF_RESKEY_crm_feature_set", CRM_FEATURE_SET.to_owned()),
         ];
         let env = env.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
@@ -86,42 +92,49 @@ impl ActionExecutor {
 ///
 /// Fails if the executor cannot be created. A failed action is reported in the `Ok` value.
 pub async fn run_manual_action(
-    file: &NodeSettings,
+    node_settings: &NodeSettings,
     spec: &ResourceSpec,
     action: Action,
     mut context: ActionContext,
 ) -> Result<Outcome, NodeRuntimeError> {
-    let agents = ActionExecutor::for_external_process(file)?;
-    context.env.extend(agents.extra_env.iter().map(|(name, value)| (name.clone(), value.clone())));
-    Ok(agents.executor.run(spec, action, &context).await)
+    let action_executor = ActionExecutor::for_external_process(node_settings)?;
+    context.env.extend(
+        action_executor.extra_env.iter().map(|(name, value)| (name.clone(), value.clone())),
+    );
+    Ok(action_executor.executor.run(spec, action, &context).await)
 }
 
 impl ActionExecutor {
     /// Returns a copy that passes the first lease's ticket and term to resource agents (R18).
     pub(crate) fn with_tickets(&self, held: &[HeldLease]) -> Self {
-        let mut agents = self.clone();
-        agents.tickets = held.iter().map(|held| held.ticket.clone()).collect();
+        let mut action_executor = self.clone();
+        action_executor.tickets = held.iter().map(|held| held.ticket.clone()).collect();
         if let Some(held) = held.first() {
-            let env = Arc::make_mut(&mut agents.extra_env);
+            let env = Arc::make_mut(&mut action_executor.extra_env);
             env.insert("TIERCE_TICKET".to_owned(), held.ticket.clone());
             env.insert("TIERCE_TERM".to_owned(), held.term.to_string());
         }
-        agents
+        action_executor
     }
 }
 
 pub(crate) async fn run_operation(
-    agents: &ActionExecutor,
+    action_executor: &ActionExecutor,
     operation: &Operation,
 ) -> OperationResult {
-    let (spec, action, context) = match prepare_action(operation, agents) {
+    let (spec, action, context) = match prepare_action(operation, action_executor) {
         Ok(prepared) => prepared,
         // A resource that has run may still be running, even if its agent is now misconfigured.
-        Err(error) if agents.executor.may_be_running(&operation.record.rsc) => {
-            return build_result(1, Some(OpStatus::Failed), error.to_string(), Duration::ZERO);
+        Err(error) if action_executor.executor.may_be_running(&operation.record.rsc) => {
+            return build_operation_result(
+                1,
+                Some(OpStatus::Failed),
+                error.to_string(),
+                Duration::ZERO,
+            );
         }
         Err(error) => {
-            return build_result(
+            return build_operation_result(
                 5,
                 Some(OpStatus::NotInstalled),
                 error.to_string(),
@@ -129,7 +142,7 @@ pub(crate) async fn run_operation(
             );
         }
     };
-    let executor = &agents.executor;
+    let executor = &action_executor.executor;
     // Fetch the metadata during the probe, so that a later start need not wait for it.
     let metadata = async {
         let needs_metadata = context.is_probe || matches!(action, Action::Start | Action::Reload);
@@ -157,8 +170,8 @@ pub(crate) async fn run_operation(
     }
 }
 
-/// The history has a second digest, of the parameters whose change needs a restart. The other
-/// parameters can then change while the resource runs.
+/// Builds the history attributes that list and hash the parameters whose change needs a restart. If
+/// only other parameters change, the scheduler can reload the resource instead.
 fn restart_digest_attributes(
     operation: &Operation,
     reload: &ReloadSupport<'_>,
@@ -176,18 +189,18 @@ fn restart_digest_attributes(
 
 /// Repeats a recurring operation, and returns when its result changes.
 pub(crate) async fn repeat_until_changed(
-    agents: ActionExecutor,
+    action_executor: ActionExecutor,
     operation: Arc<Operation>,
     mut last_rc: i32,
 ) -> OperationResult {
     let interval = Duration::from_millis(operation.record.interval_ms).max(MIN_RECURRING_INTERVAL);
     loop {
         sleep(interval).await;
-        let ending = run_operation(&agents, &operation).await;
-        if ending.rc != last_rc || ending.execution_status.is_some() {
-            return ending;
+        let result = run_operation(&action_executor, &operation).await;
+        if result.rc != last_rc || result.execution_status.is_some() {
+            return result;
         }
-        last_rc = ending.rc;
+        last_rc = result.rc;
     }
 }
 
@@ -209,7 +222,7 @@ enum InvalidOperation {
 
 fn prepare_action(
     operation: &Operation,
-    agents: &ActionExecutor,
+    action_executor: &ActionExecutor,
 ) -> Result<(ResourceSpec, Action, ActionContext), InvalidOperation> {
     let record = &operation.record;
     let agent = agent_name(operation);
@@ -230,8 +243,8 @@ fn prepare_action(
     spec.params = operation.parameters.iter().cloned().collect();
     let level = spec.params.remove("OCF_CHECK_LEVEL").and_then(|level| level.parse().ok());
     let context = ActionContext {
-        env: (*agents.extra_env).clone(),
-        tickets: agents.tickets.clone(),
+        env: (*action_executor.extra_env).clone(),
+        tickets: action_executor.tickets.clone(),
         check_level: level,
         is_probe: action == Action::Monitor && record.interval_ms == 0,
         timeout: Some(Duration::from_millis(operation.timeout)),
@@ -241,22 +254,22 @@ fn prepare_action(
 }
 
 fn result_from_outcome(outcome: &Outcome) -> OperationResult {
-    let ended = match outcome.status {
+    let execution_status = match outcome.status {
         _ if outcome.timed_out => Some(OpStatus::TimedOut),
         _ if outcome.cancelled => Some(OpStatus::Failed),
         Status::NotInstalled => Some(OpStatus::NotInstalled),
         _ => None,
     };
-    let rc = match (ended, outcome.status) {
+    let rc = match (execution_status, outcome.status) {
         (Some(OpStatus::TimedOut | OpStatus::Failed), _) => 1,
         (_, status) => status.ocf_code(),
     };
-    build_result(rc, ended, outcome.exit_reason(), outcome.duration)
+    build_operation_result(rc, execution_status, outcome.exit_reason(), outcome.duration)
 }
 
-pub(crate) fn build_result(
+pub(crate) fn build_operation_result(
     rc: i32,
-    ended: Option<OpStatus>,
+    execution_status: Option<OpStatus>,
     reason: String,
     elapsed: Duration,
 ) -> OperationResult {
@@ -264,7 +277,7 @@ pub(crate) fn build_result(
     let elapsed = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
     OperationResult {
         rc,
-        execution_status: ended,
+        execution_status,
         exit_reason: reason,
         duration_ms: elapsed,
         finished_at: now,

@@ -37,7 +37,8 @@ use crate::request::AttachAgent;
 pub enum NodeToAgent {
     /// The agent acts for the site from now on, starting from this journal.
     Activate(Box<Journal>),
-    /// The agent must stop acting at this `CLOCK_BOOTTIME` instant, unless a later one follows.
+    /// The agent must stop acting at this `CLOCK_BOOTTIME` instant, unless another `ActiveUntil`
+    /// extends the time.
     ActiveUntil(Duration),
     WriteDurable {
         write_id: u64,
@@ -55,7 +56,7 @@ pub enum AgentToNode {
         write_id: u64,
         write: JournalWrite,
     },
-    /// The ledger's other members have confirmed the journal.
+    /// The other members have confirmed that the site's journal is not an outdated copy (R5c).
     JournalConfirmed,
 }
 
@@ -64,7 +65,7 @@ pub enum AgentToNode {
 pub struct AgentConnection {
     reader: BufReader<OwnedReadHalf>,
     writer: OwnedWriteHalf,
-    /// Held until the process ends.
+    /// While this lock is held, no other agent can attach to the node.
     lock: Flock<File>,
 }
 
@@ -142,8 +143,9 @@ fn try_lock_agent(socket: &Path) -> io::Result<Option<Flock<File>>> {
     }
 }
 
-/// Waits until the agent lock is free, or for `max_wait`, by which time the agent's permission to
-/// act has expired. A locking error does not prove that no agent runs.
+/// Waits until the agent releases its lock, but at most `max_wait`, which must outlast the agent's
+/// permission to act. A locking error does not end the wait, because the agent may still be
+/// running.
 pub(crate) async fn wait_for_agent_exit(socket: &Path, max_wait: Duration) {
     let deadline = Instant::now() + max_wait;
     while !matches!(try_lock_agent(socket), Ok(Some(_))) && Instant::now() < deadline {

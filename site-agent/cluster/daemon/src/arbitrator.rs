@@ -18,7 +18,7 @@ use crate::settings::ArbitratorSettings;
 /// Handle to the task that requests verdicts. Dropping it stops the task.
 #[derive(Debug)]
 pub(crate) struct ArbitratorClient {
-    /// The ring that needs a verdict, if any.
+    /// The current ring, if it has exactly half of the votes and so needs the arbitrator's verdict.
     tied_ring: watch::Sender<Option<RingId>>,
     verdicts: mpsc::Receiver<Input>,
 }
@@ -65,7 +65,7 @@ async fn run_verdict_loop(
         secret::check_permissions(&settings.pki_dir.join(KEY_FILE)).map_err(|e| e.to_string())?;
         VerdictClient::new(&settings.pki_dir, name, addresses).map_err(|e| e.to_string())
     };
-    let (mut arbiter, mut current_lease, mut is_failing) = (None, None, false);
+    let (mut cached_client, mut current_lease, mut is_failing) = (None, None, false);
     loop {
         let ring = *tied_ring.borrow_and_update();
         let Some(ring) = ring else {
@@ -79,23 +79,24 @@ async fn run_verdict_loop(
             current_lease
                 .is_some_and(|(leased_ring, until)| leased_ring == ring && boottime() < until)
         };
-        let verdict = match arbiter.take().map_or_else(&open, Ok) {
-            Ok(mut opened) => {
+        let verdict = match cached_client.take().map_or_else(&open, Ok) {
+            Ok(mut client) => {
                 let verdict =
-                    opened.request_verdict(&name, is_renewal).await.map_err(|e| e.to_string());
-                // After a failure, reload the certificate, because it may have been renewed.
-                arbiter = Some(opened).filter(|_| verdict.is_ok());
+                    client.request_verdict(&name, is_renewal).await.map_err(|e| e.to_string());
+                // The client is dropped after a failure, so that the next attempt reloads the
+                // certificate, which may have been renewed.
+                cached_client = Some(client).filter(|_| verdict.is_ok());
                 verdict
             }
-            Err(why) => Err(why),
+            Err(reason) => Err(reason),
         };
         let delay = match &verdict {
             Ok(Verdict::Granted(_)) => VERDICT_LEASE / 3,
             Ok(Verdict::Denied(time)) => *time.min(&(VERDICT_LEASE / 3)),
-            Err(why) => {
+            Err(reason) => {
                 if !is_failing {
                     tracing::warn!(
-                        reason = %why,
+                        reason = %reason,
                         "only half of the site is reachable, and the arbitrator does not answer \
                          to break the tie"
                     );

@@ -7,7 +7,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 
-/// The addresses that are only on interfaces without a carrier, each with its interface.
+/// Maps each local address that has lost its carrier to the name of its interface. An address is
+/// left out if it is also on an interface with a carrier.
 pub(crate) fn addresses_without_carrier() -> BTreeMap<IpAddr, String> {
     let ip = |interface: &InterfaceAddress| {
         let address = interface.address?;
@@ -22,8 +23,8 @@ pub(crate) fn addresses_without_carrier() -> BTreeMap<IpAddr, String> {
     down.filter(|(address, _)| up.iter().all(|interface| ip(interface) != Some(*address))).collect()
 }
 
-/// Returns true if no target has a route from `source` over an interface with a carrier. Sends no
-/// packets.
+/// Returns true if every target either has no route from `source`, or is routed over an interface
+/// without a carrier. Returns false for an empty list. Sends no packets.
 pub fn are_all_unreachable(source: IpAddr, targets: &[SocketAddr]) -> bool {
     let unplugged = addresses_without_carrier();
     let is_unreachable = |target: &SocketAddr| {

@@ -8,11 +8,11 @@ use tierce_cib::xml::Document;
 pub use tierce_coordinator::{Consequence, HeldLease};
 use tierce_fencing::Confirmation;
 use tierce_hooks::AlertHookView;
-use tierce_rpc::{Call, CallError, Connection, FrameError, Limits, Server};
+use tierce_rpc::{Call, CallError, Connection, FrameError, Server, ServerLimits};
 use tokio::sync::oneshot;
 
 pub use crate::error::{ControlError, NodeError};
-use crate::handle::{Ack, NodeCommand, NodeHandle, serve_agent};
+use crate::handle::{AckSender, NodeCommand, NodeHandle, serve_agent};
 use crate::limits::{CONTROL_TIMEOUT, MAX_PENDING_REQUESTS, MAX_REQUEST_BYTES};
 use crate::observation::{SiteObservation, observe_site};
 use crate::request::{
@@ -23,7 +23,8 @@ pub use crate::settings::DEFAULT_CONTROL_SOCKET;
 use crate::settings::NodeSettings;
 use crate::view::{FenceTestResult, FencingView, MembershipView};
 
-/// A client that waits this long gets the node's own report of a timeout.
+/// How long a client waits for a response. It exceeds the node's `CONTROL_TIMEOUT`, so that the
+/// node can still report its own timeout.
 pub const CALL_TIMEOUT: Duration = CONTROL_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 /// Calls the node at `socket`, and blocks for up to [`CALL_TIMEOUT`].
@@ -109,7 +110,7 @@ pub fn test_fence_devices(socket: &Path) -> Result<Vec<FenceTestResult>, Control
     call_node(socket, TestDevices)
 }
 
-/// Fetches the state of the CIB's alert agents. `test` first queues a test event for each.
+/// Fetches the state of the CIB's alert agents. If `test` is set, each first gets a test event.
 ///
 /// # Errors
 ///
@@ -118,13 +119,14 @@ pub fn query_alert_agents(socket: &Path, test: bool) -> Result<Vec<AlertHookView
     call_node(socket, GetAlertAgents { send_test_event: test })
 }
 
-/// Binds the control socket. The caller must hold the node's lock.
+/// Binds the control socket. The caller must hold the node's instance lock, or it could take the
+/// socket away from a running node process.
 ///
 /// # Errors
 ///
 /// Fails if the socket cannot be created at this path.
 pub fn bind_control_socket(socket: &Path) -> io::Result<Server> {
-    let limits = Limits {
+    let limits = ServerLimits {
         max_connections: MAX_PENDING_REQUESTS,
         max_request_bytes: MAX_REQUEST_BYTES,
         request_timeout: CONTROL_TIMEOUT,
@@ -147,13 +149,16 @@ pub async fn serve_connection(handle: NodeHandle, mut connection: Connection) ->
         }
     };
     let handle = &handle;
-    // Each arm has its own type of response, which `respond` checks.
+    // This is a macro, because each request has a different response type and so needs its own call
+    // of `respond`.
     macro_rules! dispatch {
         ($($variant:ident($call:pat) => $handler:expr,)+) => {
             match request {
                 Request::AttachAgent(_) => serve_agent(handle, &mut connection).await,
                 $(Request::$variant(call) => {
-                    connection.respond(call, |$call| with_request_timeout(async move { $handler.await })).await
+                    connection
+                        .respond(call, |$call| with_request_timeout(async move { $handler.await }))
+                        .await
                 })+
             }
         };
@@ -165,7 +170,9 @@ pub async fn serve_connection(handle: NodeHandle, mut connection: Connection) ->
         GetState(_) => query_node(handle, NodeCommand::GetState),
         GetMembership(_) => query_node(handle, NodeCommand::GetMembership),
         GetFencings(_) => query_node(handle, NodeCommand::GetFencings),
-        GetAlertAgents(call) => query_node(handle, |reply| NodeCommand::GetAlertAgents(call.send_test_event, reply)),
+        GetAlertAgents(call) => {
+            query_node(handle, |reply| NodeCommand::GetAlertAgents(call.send_test_event, reply))
+        },
         GetTicketUse(call) => query_node(handle, |reply| NodeCommand::GetTicketUse(call.0, reply)),
         CompareCib(call) => {
             let cib = parse_cib(call.0)?;
@@ -179,16 +186,23 @@ pub async fn serve_connection(handle: NodeHandle, mut connection: Connection) ->
         UpdateStatus(call) => submit_change(handle, |ack| NodeCommand::UpdateStatus(call.0, ack)),
         FenceNode(call) => submit_change(handle, |ack| NodeCommand::FenceNode(call.0, ack)),
         PowerOnNode(call) => submit_change(handle, |ack| NodeCommand::PowerOnNode(call.0, ack)),
-        ConfirmNodeDown(ConfirmNodeDown { node, operator: by, note, ignore_power_state }) => {
-            submit_change(handle, |ack| NodeCommand::ConfirmNodeDown(Confirmation { node, operator: by, note, ignore_power_state }, ack))
+        ConfirmNodeDown(ConfirmNodeDown { node, operator, note, ignore_power_state }) => {
+            let confirmation = Confirmation { node, operator, note, ignore_power_state };
+            submit_change(handle, |ack| NodeCommand::ConfirmNodeDown(confirmation, ack))
         },
         TestDevices(_) => query_node(handle, NodeCommand::TestFenceDevices),
         ReportStopped(call) => notify_node(handle, NodeCommand::ReportStopped(call.0)),
         HoldTickets(call) => hold_tickets(handle, call),
         ExtendLeases(call) => notify_node(handle, NodeCommand::ExtendLeases(call.0)),
-        DrainTicket(call) => submit_change(handle, |ack| NodeCommand::DrainTicket(call.ticket, call.term, ack)),
-        ReleaseTicket(call) => submit_change(handle, |ack| NodeCommand::ReleaseTicket(call.ticket, call.term, ack)),
-        ReopenTicket(call) => submit_change(handle, |ack| NodeCommand::ReopenTicket(call.ticket, call.requested_at, ack)),
+        DrainTicket(call) => {
+            submit_change(handle, |ack| NodeCommand::DrainTicket(call.ticket, call.term, ack))
+        },
+        ReleaseTicket(call) => {
+            submit_change(handle, |ack| NodeCommand::ReleaseTicket(call.ticket, call.term, ack))
+        },
+        ReopenTicket(call) => submit_change(handle, |ack| {
+            NodeCommand::ReopenTicket(call.ticket, call.requested_at, ack)
+        }),
         ReloadSettings(call) => reload_settings(handle, call),
         ForgetJournal(_) => submit_change(handle, NodeCommand::DiscardJournal),
     }
@@ -213,7 +227,7 @@ async fn query_node<T>(
 
 async fn submit_change(
     handle: &NodeHandle,
-    message: impl FnOnce(Ack) -> NodeCommand,
+    message: impl FnOnce(AckSender) -> NodeCommand,
 ) -> Result<(), NodeError> {
     query_node(handle, message).await?
 }
@@ -240,9 +254,11 @@ async fn observe_tickets(
     else {
         return Ok(None);
     };
-    // The work has its own copy of the CIB. Its panic must not end the node, which would be fenced.
+    // A panic is caught, because it would end the node process and get the node fenced. That is
+    // safe here: `observe_site` works on its own copy of the CIB.
     let work = move || tierce_trace::contain_panic(|| observe_site(cib, &tickets));
-    // Scheduling is slow, and must not block the thread that forwards lease renewals.
+    // `observe_site` runs the scheduler, which is slow. It must not block this thread, which also
+    // forwards lease renewals.
     let result = tokio::task::spawn_blocking(work).await.map_err(|_| NodeError::TaskExited)?;
     let result = result.map_err(|panic| NodeError::ObservationFailed(panic.to_string()))?;
     result.map(Some).map_err(|error| NodeError::ObservationFailed(error.to_string()))
@@ -274,8 +290,8 @@ pub async fn reload_settings(
     handle: &NodeHandle,
     ReloadSettings(path): ReloadSettings,
 ) -> Result<(), NodeError> {
-    let file =
+    let settings =
         Box::new(NodeSettings::read(&path).map_err(|e| NodeError::ReloadFailed(e.to_string()))?);
-    let result = query_node(handle, |reply| NodeCommand::ReloadSettings(file, reply)).await?;
+    let result = query_node(handle, |reply| NodeCommand::ReloadSettings(settings, reply)).await?;
     result.map_err(|e| NodeError::ReloadFailed(e.to_string()))
 }

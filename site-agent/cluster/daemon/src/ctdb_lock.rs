@@ -106,7 +106,9 @@ impl LockConnection {
     /// Returns the reason why the lock was lost.
     fn renew_until_lost(mut self, mut lease_end: Duration) -> &'static str {
         loop {
-            // When another node dies, the next ring extends the lease only just before its end.
+            // Renewals become more frequent as the lease runs out. After another node has died, the
+            // new ring can extend the lease only shortly before its end, and that moment must not
+            // be missed.
             std::thread::sleep(
                 (lease_end.saturating_sub(time_since_boot()) / 4).min(MAX_LOCK_RENEWAL_INTERVAL),
             );

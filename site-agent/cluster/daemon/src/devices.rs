@@ -8,17 +8,18 @@ use tierce_cib::rules::RuleContext;
 use tierce_cib::values::is_true;
 use tierce_cib::xml::{Document, Element};
 use tierce_fencing::{
-    Action, Device, Fencer, FencingError, Level, Request, Settings, Target, Verdict,
+    Action, Device, Fencer, FencerSettings, FencingError, FencingLevel, LevelTarget, Request,
+    Verdict,
 };
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::limits::MANUAL_DEVICE_TIMEOUT;
+use crate::limits::MANUAL_FENCE_ACTION_TIMEOUT;
 use crate::view::{FenceTestResult, FenceTestSubject};
 
 pub(crate) struct CibFencing {
     pub(crate) devices: Vec<Device>,
-    pub(crate) levels: Vec<Level>,
+    pub(crate) levels: Vec<FencingLevel>,
     /// One message for each invalid device or level, which the other fields omit.
     pub(crate) errors: Vec<String>,
 }
@@ -57,7 +58,7 @@ pub fn fence_devices(doc: &Document) -> Vec<Device> {
 }
 
 /// Validates the devices and the topology without contacting any device.
-pub fn fencing_errors(doc: &Document) -> Vec<String> {
+pub fn fencing_config_errors(doc: &Document) -> Vec<String> {
     let CibFencing { devices, levels, mut errors } = parse_fencing(doc);
     let invalid = devices.iter().filter_map(|device| {
         let failure = tierce_fencing::validate_device(device).err()?;
@@ -69,20 +70,20 @@ pub fn fencing_errors(doc: &Document) -> Vec<String> {
 }
 
 fn parse_device<'a>(primitive: Element<'a>, ids: &IdIndex<'a>) -> Result<Device, FencingError> {
-    let situation = RuleContext::default();
-    let pairs = NvPairs::from_element(primitive, "instance_attributes", ids, &situation);
+    let rule_context = RuleContext::default();
+    let pairs = NvPairs::from_element(primitive, "instance_attributes", ids, &rule_context);
     let parameters: BTreeMap<&str, &str> = pairs.iter().collect();
     Device::new(primitive.id().unwrap_or(""), primitive.attr("type").unwrap_or(""), parameters)
 }
 
-fn parse_level(level: Element<'_>) -> Option<Level> {
+fn parse_level(level: Element<'_>) -> Option<FencingLevel> {
     let target = match (level.attr("target"), level.attr("target-pattern")) {
-        (Some(node), None) => Target::Node(node.to_owned()),
-        (None, Some(pattern)) => Target::Pattern(pattern.to_owned()),
+        (Some(node), None) => LevelTarget::Node(node.to_owned()),
+        (None, Some(pattern)) => LevelTarget::Pattern(pattern.to_owned()),
         _ => return None,
     };
     let devices = level.attr("devices")?.split(',').map(|d| d.trim().to_owned()).collect();
-    Some(Level { target, index: level.attr("index")?.parse().ok()?, devices })
+    Some(FencingLevel { target, index: level.attr("index")?.parse().ok()?, devices })
 }
 
 /// Reads `stonith-enabled` or `fencing-enabled`. The default is true.
@@ -98,7 +99,7 @@ pub(crate) fn is_fencing_enabled(doc: &Document) -> bool {
 /// Monitors each device and queries the power state of each node. `nodes` pairs each name with
 /// whether that node is running. Uses separate fencers, so that it never delays a real fencing.
 pub(crate) async fn test_devices_and_nodes(
-    settings: Settings,
+    settings: FencerSettings,
     doc: Document,
     nodes: Vec<(String, bool)>,
 ) -> Vec<FenceTestResult> {
@@ -108,7 +109,8 @@ pub(crate) async fn test_devices_and_nodes(
         .map(|reason| FenceTestResult::failed(FenceTestSubject::Configuration, &reason))
         .collect();
     let fencer = || Fencer::new(settings.clone(), devices.clone(), levels.clone());
-    // Two fencers, because a power query would interrupt a monitor.
+    // The monitors and the power queries get separate fencers, because within one fencer a power
+    // query interrupts a running monitor.
     let (monitor_fencer, power_fencer) = match (fencer(), fencer()) {
         (Ok(monitor_fencer), Ok(power_fencer)) => (monitor_fencer, power_fencer),
         (Err(e), _) | (_, Err(e)) => {
@@ -120,13 +122,13 @@ pub(crate) async fn test_devices_and_nodes(
         let (fencer, name) = (monitor_fencer.clone(), device.name().to_owned());
         tasks.spawn(async move {
             let subject = FenceTestSubject::Device(name.clone());
-            match timeout(MANUAL_DEVICE_TIMEOUT, fencer.monitor(&name)).await {
+            match timeout(MANUAL_FENCE_ACTION_TIMEOUT, fencer.monitor(&name)).await {
                 Ok(Ok(Ok(()))) => FenceTestResult::passed(subject, "it answers"),
                 Ok(Ok(Err(failure))) => FenceTestResult::failed(subject, &failure),
                 Ok(Err(e)) => FenceTestResult::failed(subject, &e),
                 Err(_) => FenceTestResult::failed(
                     subject,
-                    &format!("no answer within {MANUAL_DEVICE_TIMEOUT:?}"),
+                    &format!("no answer within {MANUAL_FENCE_ACTION_TIMEOUT:?}"),
                 ),
             }
         });
@@ -142,11 +144,12 @@ pub(crate) async fn test_devices_and_nodes(
 
 async fn test_power_query(fencer: &Fencer, node: &str, is_running: bool) -> FenceTestResult {
     let subject = FenceTestSubject::Node(node.to_owned());
-    if !fencer.plan(node).can_prove {
+    if !fencer.plan(node).can_prove_off {
         return FenceTestResult::failed(subject, "no device could prove that it is off");
     }
-    let outcome =
-        fencer.fence(Request::new(node, Action::Status, "a test", MANUAL_DEVICE_TIMEOUT)).await;
+    let outcome = fencer
+        .fence(Request::new(node, Action::Status, "a test", MANUAL_FENCE_ACTION_TIMEOUT))
+        .await;
     match outcome.verdict {
         Verdict::Alive(observation) => {
             FenceTestResult::passed(subject, &format!("it has power, says {}", observation.device))

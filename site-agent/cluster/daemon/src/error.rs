@@ -72,8 +72,8 @@ pub enum ControlError {
 impl Diagnose for ControlError {
     fn diagnose(&self) -> Diagnosis {
         match self {
-            Self::Unreachable { path, reason: why } => {
-                Diagnosis::nothing_changed(format!("no node of a site answers at {path}: {why}"))
+            Self::Unreachable { path, reason } => {
+                Diagnosis::nothing_changed(format!("no node of a site answers at {path}: {reason}"))
                     .with_remedy(remedy!("is it running?"))
             }
             Self::TimedOut(timeout) => {
@@ -103,7 +103,7 @@ pub enum NodeError {
     /// The site has not finished the request in time.
     TimedOut,
     TaskExited,
-    /// The node keeps its old settings.
+    /// The reload failed for the given reason, and the node keeps its old settings.
     ReloadFailed(String),
     #[error(transparent)]
     ChangeRefused(#[from] ChangeError),
@@ -115,7 +115,7 @@ pub enum NodeError {
     StillInRing(String),
     /// The fencer has rejected an operator's confirmation, for this reason.
     ConfirmationRejected(Diagnosis),
-    /// The site cannot fence any node.
+    /// Fencing is turned off in the CIB, or no fence device is configured correctly.
     FencingDisabled,
     /// The SBD device could not prove a fencing of the node.
     SbdUnusable {
@@ -135,7 +135,8 @@ pub enum NodeError {
     },
     /// The site has no device that could switch a node on.
     NoPowerSwitch,
-    /// Powering this node on could invalidate the proof of a fencing in progress.
+    /// A request to power the named node on was refused, because the node is not known to be off.
+    /// Powering it on could invalidate the proof of a fencing in progress.
     NotKnownOff(String),
     /// No device succeeded in powering this node on.
     PowerOnFailed(String),

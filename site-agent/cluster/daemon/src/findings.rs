@@ -20,41 +20,54 @@ use tierce_remedy::{Remedy, Tierce, remedy};
 use crate::devices;
 use crate::view::FencingView;
 
-/// The attribute in which a node describes its boot: [`tierce_fencing::Boot`].
+/// The node attribute in which a node publishes its [`tierce_fencing::BootInfo`], which other nodes
+/// need to fence it.
 pub(crate) const BOOT_ATTR: &str = "tierce-boot";
-/// Absent if the node's guard is off, or may not know of every running resource.
+/// The node attribute with the last resort of the node's guard. It is absent if the guard is off,
+/// or may not know of every running resource.
 pub(crate) const LAST_RESORT_ATTR: &str = "tierce-last-resort";
-/// The attribute that asks a node to reset itself. Its value is the id of the boot.
+/// The node attribute that asks a node to reset itself. Its value is the node's boot id, so that
+/// the request no longer applies after the reboot.
 pub(crate) const RESET_REQUEST_ATTR: &str = "tierce-reset";
 pub(crate) const FAULT_ATTR_PREFIX: &str = "tierce-fault-";
 /// Set while no site agent is attached to the node.
 pub(crate) const AGENT_MISSING_ATTR: &str = "tierce-fault-agent";
-/// Followed by the id of a fence device that has failed its last check.
+/// This prefix and a fence device's id name the attribute that is set while the device fails its
+/// checks.
 pub(crate) const DEVICE_FAULT_PREFIX: &str = "tierce-fault-device-";
 /// The value explains why the node cannot send or receive crash announcements.
 pub(crate) const DUMP_FAULT_ATTR: &str = "tierce-fault-dump";
 /// The value is the path of a resource record that the node cannot read.
 pub(crate) const UNREADABLE_RECORD_ATTR: &str = "tierce-fault-note";
-/// The value is the first [`Finding`] of this node's reconciler, as JSON.
+/// Set while the node's reconciler reports a setting that it has not repaired. The value is the
+/// first such [`Finding`], as JSON.
 pub(crate) const REPAIR_FAULT_ATTR: &str = "tierce-fault-repair";
 /// The value is this node's worst [`Finding`] about SBD, as JSON.
 pub(crate) const SBD_FAULT_ATTR: &str = "tierce-fault-sbd";
-/// Followed by the id of a resource that should be contained. The value says why not, as JSON.
+/// This prefix and a resource's id name the attribute that is set if the resource should be
+/// contained but is not. The value is the reason, as JSON.
 pub const UNCONTAINED_FAULT_PREFIX: &str = "tierce-fault-uncontained-";
-/// The value is a [`Finding`] as JSON: this node's own file leaves a resource unprotected.
+/// Set if this node's `agent.toml` gives an uncontained resource no safeguard against outliving its
+/// lease. The value is a [`Finding`], as JSON.
 pub(crate) const PROTECTION_FAULT_ATTR: &str = "tierce-fault-choice";
-/// The node contains its resources without the egress rule.
+/// Set if the node cannot use BPF. Its kernel then cannot block the outgoing packets of contained
+/// resources when their lease ends.
 pub(crate) const BPF_FAULT_ATTR: &str = "tierce-fault-bpf";
-/// The node has failed the last `tierce fence test`. The testing node sets it.
+/// Set on a node for which the last `tierce fence test` failed. The node that ran the test writes
+/// the attribute.
 pub(crate) const FENCE_TEST_FAILED_ATTR: &str = "tierce-fence-test-failed";
-/// Followed by the id of an alert or of its recipient. The value says how its agent fails.
+/// This prefix and the id of an alert or its recipient name the attribute that is set while the
+/// alert agent fails. The value describes the failure.
 pub(crate) const ALERT_FAULT_PREFIX: &str = "tierce-fault-alert-";
-/// Followed by the number of a ring network. The value lists the nodes that are not reached on it.
+/// This prefix and a ring network's number name the attribute that lists the peers which the node
+/// cannot reach over that network.
 pub(crate) const LINK_FAULT_PREFIX: &str = "tierce-fault-link-";
-/// Followed by the id of a resource whose address has no carrier. The value is the interface.
+/// This prefix and a resource's id name the attribute that is set while the resource's IP address
+/// has no carrier. The value is the name of the interface.
 pub(crate) const ADDRESS_FAULT_PREFIX: &str = "tierce-fault-address-";
 
-/// Selects the commands that a finding suggests as its remedy.
+/// The software that manages a site's nodes. It decides, for example, which commands a finding
+/// suggests as its remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterManager {
     /// `tierce-site-node` runs the nodes.
@@ -73,19 +86,23 @@ pub fn collect_findings(
         FindingCollector { doc, manager, nodes: member_node_names(doc), findings: Vec::new() };
     collector.check_resources_without_ticket(tickets);
     collector.check_unknown_tickets(tickets);
-    for NodeReport { node, value: path, .. } in node_reports(doc, UNREADABLE_RECORD_ATTR) {
+    for NodeAttributeReport { node, value: path, .. } in
+        node_attribute_reports(doc, UNREADABLE_RECORD_ATTR)
+    {
         collector.findings.push(Finding::site_fault(
             format!("node {node} cannot read {path}, so its guard can confirm no stop"),
             remedy!("on {node}: stop that resource, then delete the file"),
         ));
     }
-    collector.findings.extend(node_reports(doc, PROTECTION_FAULT_ATTR).into_iter().find_map(
-        |report| {
+    collector.findings.extend(
+        node_attribute_reports(doc, PROTECTION_FAULT_ATTR).into_iter().find_map(|report| {
             let finding: Finding = serde_json::from_str(report.value).ok()?;
             Some(Finding { remedy: remedy!("on {}: {}", report.node, finding.remedy), ..finding })
-        },
-    ));
-    for NodeReport { node, value: json, .. } in node_reports(doc, REPAIR_FAULT_ATTR) {
+        }),
+    );
+    for NodeAttributeReport { node, value: json, .. } in
+        node_attribute_reports(doc, REPAIR_FAULT_ATTR)
+    {
         let finding = serde_json::from_str::<Finding>(json).ok();
         collector
             .findings
@@ -134,13 +151,13 @@ pub(crate) fn address_resources(doc: &Document) -> impl Iterator<Item = (&str, I
 }
 
 /// In each report, `suffix` is the resource and `value` is the interface.
-pub fn addresses_without_carrier(doc: &Document) -> Vec<NodeReport<'_>> {
-    node_reports(doc, ADDRESS_FAULT_PREFIX)
+pub fn addresses_without_carrier(doc: &Document) -> Vec<NodeAttributeReport<'_>> {
+    node_attribute_reports(doc, ADDRESS_FAULT_PREFIX)
 }
 
 /// A transient node attribute that was selected by the prefix of its name.
 #[derive(Clone, Copy, Debug)]
-pub struct NodeReport<'a> {
+pub struct NodeAttributeReport<'a> {
     pub node: &'a str,
     /// The attribute's name without the prefix, such as a resource id.
     pub suffix: &'a str,
@@ -148,11 +165,11 @@ pub struct NodeReport<'a> {
 }
 
 /// Returns the transient attributes whose names start with `prefix`, from the nodes that are up.
-pub fn node_reports<'a>(doc: &'a Document, prefix: &str) -> Vec<NodeReport<'a>> {
+pub fn node_attribute_reports<'a>(doc: &'a Document, prefix: &str) -> Vec<NodeAttributeReport<'a>> {
     let reports_of = |node| {
         let pairs = transient_attributes(doc, node).into_iter();
         pairs.filter_map(move |(name, value)| {
-            Some(NodeReport { node, suffix: name.strip_prefix(prefix)?, value })
+            Some(NodeAttributeReport { node, suffix: name.strip_prefix(prefix)?, value })
         })
     };
     member_node_names(doc)
@@ -214,7 +231,8 @@ pub(crate) fn is_node_online(doc: &Document, node: &str) -> bool {
         .all(|name| !matches!(attr(name), None | Some("false" | "offline" | "0")))
 }
 
-/// Returns true after a clean shutdown or a fencing. A lost node is neither up nor down.
+/// Returns true if the node has shut down cleanly or been fenced. Returns false for a node that has
+/// only lost contact, because it may still run.
 pub(crate) fn is_confirmed_down(doc: &Document, node: &str) -> bool {
     !is_node_online(doc, node)
         && find_node_state(doc, node).is_some_and(|s| s.attr("expected") == Some("down"))
@@ -274,7 +292,8 @@ impl FindingCollector<'_> {
         }
     }
 
-    /// Pacemaker may get other tickets from booth. Tierce's own nodes get them only from the agent.
+    /// Reports constraints that name a ticket which is missing from `agent.toml`. Skipped under
+    /// Pacemaker, because booth may grant such tickets there.
     fn check_unknown_tickets(&mut self, tickets: &[String]) {
         if self.manager == ClusterManager::Pacemaker || tickets.is_empty() {
             return;
@@ -296,14 +315,15 @@ impl FindingCollector<'_> {
         }
     }
 
-    /// Both ends report a dead link. The node that misses the most others has the bad cable.
+    /// Reports one finding for each faulty ring network. Both ends of a dead link report it, so the
+    /// finding names the node with the most unreachable peers, whose cable is most likely at fault.
     fn check_ring_links(&mut self) {
-        let mut reports = node_reports(self.doc, LINK_FAULT_PREFIX);
+        let mut reports = node_attribute_reports(self.doc, LINK_FAULT_PREFIX);
         reports.sort_by_key(|report| {
             (report.suffix, std::cmp::Reverse(report.value.split(',').count()))
         });
         reports.dedup_by_key(|report| report.suffix);
-        for NodeReport { node, suffix: network, value: peers } in reports {
+        for NodeAttributeReport { node, suffix: network, value: peers } in reports {
             self.findings.push(Finding::site_fault(
                 format!("node {node} does not reach {peers} on ring network {network}"),
                 remedy!("check the cable and the switch; on {node}: {}", Tierce::Nodes),
@@ -313,10 +333,10 @@ impl FindingCollector<'_> {
 
     /// Reports each failing alert once, however many nodes are affected.
     fn check_alerts(&mut self) {
-        let mut reports = node_reports(self.doc, ALERT_FAULT_PREFIX);
+        let mut reports = node_attribute_reports(self.doc, ALERT_FAULT_PREFIX);
         reports.sort_by_key(|report| report.suffix);
         reports.dedup_by_key(|report| report.suffix);
-        for NodeReport { node, suffix: id, value: failure } in reports {
+        for NodeAttributeReport { node, suffix: id, value: failure } in reports {
             self.findings.push(Finding::site_fault(
                 format!("the alert {id} fails on {node}: {failure}"),
                 remedy!("repair it; then, on {node}: {}", Tierce::AlertsTest),
@@ -328,7 +348,8 @@ impl FindingCollector<'_> {
     /// on one.
     fn check_resource_failures(&mut self) {
         let mut failed: BTreeMap<&str, BTreeMap<&str, i32>> = BTreeMap::new();
-        for NodeReport { node, suffix: name, value: count } in node_reports(self.doc, "fail-count-")
+        for NodeAttributeReport { node, suffix: name, value: count } in
+            node_attribute_reports(self.doc, "fail-count-")
         {
             if let (Some(id), Some(count @ 1..)) =
                 (name.split(['#', ':']).next(), parse_score(count))
@@ -571,7 +592,8 @@ mod tests {
                 .text
                 .contains("c names the unknown ticket tt")
         );
-        // Only Tierce's own nodes report their links.
+        // The remaining faults are checked only for `ClusterManager::Tierce`, because Pacemaker's
+        // nodes do not publish these attributes.
         let bare =
             HEALTHY_CIB.replace("<!--a-->", &pair(DUMP_FAULT_ATTR, "no crash kernel is loaded"));
         let findings = findings_for(bare, ClusterManager::Tierce);

@@ -5,8 +5,8 @@
 //! guard runs `tierce-agent stop-ticket` instead. If that does not help in time, the guard
 //! takes its last resort. So nothing starts under a ticket until the guard has armed it.
 //!
-//! The node begins its stop a little earlier than the guard (`HEAD_START` of `tierce-coordinator`).
-//! `ticket_resources` describes how the two take turns.
+//! The node begins its stop a little earlier than the guard, by `REVOKE_LEAD_TIME` of
+//! `tierce-coordinator`. The module `ticket_resources` keeps the two stops from interfering.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::DirBuilder;
@@ -22,9 +22,9 @@ use tierce_executor::tag::{self, Tag};
 use tierce_fencing::Watchdog;
 use tierce_guard::limits::MAX_PROCESS_GROUPS;
 use tierce_guard::{AckCode, BootTime, SbdRingReport, Term, Ticket, boottime_now};
-use tierce_guard_client::limits::GUARD_RESPONSE_TIMEOUT;
+use tierce_guard_client::limits::MIN_GUARD_RESPONSE_TIMEOUT;
 use tierce_guard_client::{
-    ArmState, GuardLink, GuardLinkEvent, GuardTiming, Settings, TicketWatch,
+    ArmState, GuardLink, GuardLinkEvent, GuardLinkSettings, GuardTiming, TicketWatch,
 };
 use tierce_remedy::Tierce;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -34,7 +34,7 @@ use crate::limits::{
     GUARD_ARM_TIMEOUT, GUARD_QUEUE_CAPACITY, PROCESS_SCAN_DELAY, PROCESS_SCANS_PER_ACTION,
     SBD_START_TIMEOUT,
 };
-use crate::settings::{FILE_NAME, GuardSettings, NodeSettings};
+use crate::settings::{GuardSettings, NODE_SETTINGS_FILE_NAME, NodeSettings};
 
 /// The ticket could not be armed, so no operation may start under it.
 #[derive(Debug, Error)]
@@ -47,7 +47,8 @@ pub(crate) enum ArmError {
     Refused(AckCode),
     #[error("{0}")]
     GuardUnavailable(String),
-    /// The stop command would not find the resource.
+    /// The resource's record could not be written. Without it, the guard's stop command would not
+    /// find the resource.
     #[error(transparent)]
     RecordWriteFailed(io::Error),
 }
@@ -61,7 +62,8 @@ pub(crate) struct GuardHandle {
     records: ResourceRecordStore,
     /// The tickets under which a resource may be running on this node.
     tickets_in_use: BTreeSet<String>,
-    /// A record is unreadable, so every ticket of the site counts as used.
+    /// While a resource record is unreadable, its tickets are unknown. Every ticket that the site
+    /// holds then counts as in use.
     has_unreadable_record: bool,
     last_sent_leases: Vec<HeldLease>,
     /// `None` until the guard reports that it runs SBD.
@@ -71,8 +73,9 @@ pub(crate) struct GuardHandle {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct SbdStatus {
     watchdog: Watchdog,
-    /// A diskless guard pets the watchdog unconditionally until it receives its first quorum
-    /// report.
+    /// Whether the guard would really reset the node for a fencing. With diskless SBD this is false
+    /// until the first quorum report, because the guard feeds the watchdog unconditionally until
+    /// then.
     is_enforcing: bool,
 }
 
@@ -93,37 +96,40 @@ impl GuardHandle {
     /// or at once with SBD.
     pub(crate) fn new(
         settings: GuardSettings,
-        file: &NodeSettings,
+        node_settings: &NodeSettings,
         executor: tierce_executor::Settings,
     ) -> io::Result<Self> {
-        DirBuilder::new().recursive(true).mode(0o700).create(file.runtime_dir())?;
-        // A reload changes none of the settings that the stop command uses.
-        let path = file.runtime_dir().join(FILE_NAME);
-        file.write(&path)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(node_settings.runtime_dir())?;
+        // The guard's stop command reads this copy of the settings. It is written only once,
+        // because a reload cannot change any setting that the command uses.
+        let path = node_settings.runtime_dir().join(NODE_SETTINGS_FILE_NAME);
+        node_settings.write(&path)?;
         let (requests, receiver) = mpsc::channel(GUARD_QUEUE_CAPACITY);
         let program = std::env::current_exe()?;
         let agent = program.with_file_name("tierce-agent").display().to_string();
         let mut argv = vec![program.with_file_name("tierce-guard").into()];
-        argv.extend(file.sbd_guard_args().map_err(io::Error::other)?);
+        argv.extend(node_settings.sbd_guard_args().map_err(io::Error::other)?);
         let (sbd_tx, sbd) = watch::channel(None);
-        let link = Settings {
-            socket: file.state_dir.join("guard.sock"),
+        let link = GuardLinkSettings {
+            socket: node_settings.state_dir.join("guard.sock"),
             last_resort: settings.last_resort.clone(),
             program: Some(argv),
         };
-        // `HeldLease::stop_window` includes the margin, and each ticket has its own deadline.
-        let (margin, zero) = (settings.margin(), Duration::ZERO);
+        // The link's stop margin and stop budget are zero, because `arm_ticket` gives each ticket
+        // its own budget, `HeldLease::stop_window`, which already includes the margin.
+        let (margin, zero) = (settings.last_resort_margin(), Duration::ZERO);
         let times = GuardTiming {
             last_resort_margin: margin,
             stop_margin: zero,
             stop_budget: zero,
-            response_timeout: GUARD_RESPONSE_TIMEOUT,
+            response_timeout: MIN_GUARD_RESPONSE_TIMEOUT,
         };
         let records = ResourceRecordStore::new(&executor);
         let worker = GuardWorker {
             link: GuardLink::new(link, times),
             settings,
-            // A guard keeps this command across an upgrade, so its form must not change.
+            // These arguments must stay valid in later versions, because a running guard still uses
+            // them after `tierce-agent` has been upgraded.
             stop_command: vec![
                 agent,
                 "stop-ticket".to_owned(),
@@ -136,9 +142,10 @@ impl GuardHandle {
             remaining_scans: 0,
             next_scan_at: None,
             sbd_status: sbd_tx,
-            quorum_loss_bound: file.ring_timing().vote_binding(),
+            quorum_loss_bound: node_settings.ring_timing().vote_binding(),
         };
-        // Built on its own thread: a runtime must not be dropped inside another one.
+        // The worker's runtime is built on the new thread, because tokio panics if a runtime is
+        // dropped inside another one.
         std::thread::Builder::new().name("guard".to_owned()).spawn(move || {
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => runtime.block_on(worker.run(receiver)),
@@ -159,14 +166,15 @@ impl GuardHandle {
         })
     }
 
-    /// Waits until the guard runs SBD with these settings. The node must not join earlier, because
-    /// its peers would accept the slot of its previous boot as proof of a fencing.
+    /// Waits until the guard runs SBD with these settings. The node must not join the ring earlier:
+    /// its slot on the SBD disks still describes its previous boot, which peers could mistake for
+    /// proof that it has been fenced.
     pub(crate) async fn wait_for_sbd(&mut self, settings: &GuardSettings) -> io::Result<()> {
         let Some(disks) = &settings.sbd_disks else { return Ok(()) };
         let status = timeout(SBD_START_TIMEOUT, self.sbd_status.wait_for(Option::is_some)).await;
         let watchdog = status.ok().and_then(|sbd| Some((*sbd.ok()?)?.watchdog));
         match watchdog.map(|watchdog| (usize::from(watchdog.disk_count), watchdog.timeout)) {
-            Some(actual) if actual == (disks.len(), settings.margin()) => Ok(()),
+            Some(actual) if actual == (disks.len(), settings.last_resort_margin()) => Ok(()),
             Some(_) => {
                 Err(io::Error::other("it is running with different SBD settings; reboot the node"))
             }
@@ -177,12 +185,14 @@ impl GuardHandle {
         }
     }
 
-    /// The watchdog on which other nodes may rely.
+    /// Returns the SBD watchdog once other nodes may rely on it to reset this node, and `None`
+    /// before that or without SBD.
     pub(crate) fn sbd_watchdog(&self) -> Option<Watchdog> {
         self.sbd_status.borrow().filter(|sbd| sbd.is_enforcing).map(|sbd| sbd.watchdog)
     }
 
-    /// Needed only for SBD. The update is dropped if the queue is full.
+    /// Tells the guard this node's quorum state, which it needs only for SBD. The report is dropped
+    /// if the queue to the worker thread is full.
     pub(crate) fn report_ring_state(&self, ring: SbdRingReport) {
         let _ = self.requests.try_send(GuardCommand::UpdateRing(ring));
     }
@@ -194,8 +204,9 @@ impl GuardHandle {
             && requests.send(GuardCommand::UpdateRing(SbdRingReport::Left)).await.is_ok()
         {
             drop(requests);
-            // The thread drops the sender after it has told the guard to end.
-            let _ = timeout(2 * GUARD_RESPONSE_TIMEOUT, sbd.wait_for(|_| false)).await;
+            // Wait for the status channel to close, which happens once the worker thread has told
+            // the guard to exit.
+            let _ = timeout(2 * MIN_GUARD_RESPONSE_TIMEOUT, sbd.wait_for(|_| false)).await;
         }
     }
 
@@ -209,15 +220,15 @@ impl GuardHandle {
     }
 
     /// Forwards only the leases of tickets in use on this node, and only if they have changed.
-    pub(crate) fn renew_leases(&mut self, mut lease: Vec<HeldLease>) {
+    pub(crate) fn renew_leases(&mut self, mut leases: Vec<HeldLease>) {
         if self.has_unreadable_record {
-            self.tickets_in_use.extend(lease.iter().map(|lease| lease.ticket.clone()));
+            self.tickets_in_use.extend(leases.iter().map(|leases| leases.ticket.clone()));
         }
-        lease.retain(|lease| self.tickets_in_use.contains(&lease.ticket));
-        if lease != self.last_sent_leases
-            && self.requests.try_send(GuardCommand::RenewLeases(lease.clone())).is_ok()
+        leases.retain(|leases| self.tickets_in_use.contains(&leases.ticket));
+        if leases != self.last_sent_leases
+            && self.requests.try_send(GuardCommand::RenewLeases(leases.clone())).is_ok()
         {
-            self.last_sent_leases = lease;
+            self.last_sent_leases = leases;
         }
     }
 
@@ -244,8 +255,8 @@ fn read_tickets_in_use(records: &ResourceRecordStore) -> Option<BTreeSet<String>
     unreadable.is_empty().then(|| readable.into_iter().flat_map(|record| record.tickets).collect())
 }
 
-/// Drives the link on a dedicated thread, so that a slow disk does not delay a renewal and a
-/// process scan does not delay the node.
+/// Talks to the guard on a dedicated thread, so that the node's disk I/O cannot delay a lease
+/// renewal, and a scan of the process table cannot delay the node.
 struct GuardWorker {
     link: GuardLink,
     settings: GuardSettings,
@@ -256,7 +267,8 @@ struct GuardWorker {
     executor_settings: tierce_executor::Settings,
     /// Each renewal triggers one process scan while this is above zero.
     remaining_scans: u32,
-    /// Set after an action, because the node may freeze before its next renewal.
+    /// The time of a process scan that is due after an action. It does not depend on a renewal,
+    /// because the node may freeze before it sends the next one.
     next_scan_at: Option<BootTime>,
     sbd_status: watch::Sender<Option<SbdStatus>>,
     /// The longest time for which this node can be unaware that it has lost quorum.
@@ -273,8 +285,8 @@ struct PendingArm {
     stop_deadline: BootTime,
 }
 
-/// The FNV-1a hash of the name. The mapping must never change, because the guard outlives this
-/// process.
+/// Returns the id by which the guard knows a ticket: the FNV-1a hash of its name. The mapping must
+/// never change, because a running guard keeps its ids when this program is upgraded.
 fn guard_ticket_id(ticket: &str) -> Ticket {
     let hash = ticket
         .bytes()
@@ -286,19 +298,24 @@ fn lease_deadline(lease: &HeldLease) -> BootTime {
     BootTime(0).saturating_add(lease.stop_at).saturating_add(lease.stop_window)
 }
 
-/// The guard takes its last resort this long before a lease ends. A watchdog device needs the
-/// whole configured margin.
+/// Returns how long before the end of `lease` the guard applies its last resort. A watchdog device
+/// needs the whole configured margin to fire. Other last resorts get at most a third of the stop
+/// window, which leaves the rest for the stop.
 fn last_resort_margin(settings: &GuardSettings, lease: &HeldLease) -> Duration {
     let has_device =
         settings.last_resort.watchdog_device().is_some() || settings.sbd_disks.is_some();
-    if has_device { settings.margin() } else { settings.margin().min(lease.stop_window / 3) }
+    if has_device {
+        settings.last_resort_margin()
+    } else {
+        settings.last_resort_margin().min(lease.stop_window / 3)
+    }
 }
 
 /// Computes the deadlines that the kernel enforces, which equal those of the guard.
 pub(crate) fn kernel_lease(
     settings: &GuardSettings,
     lease: &HeldLease,
-    has_non_members: bool,
+    has_unenrolled_dependents: bool,
 ) -> Lease {
     let cut_at = lease
         .stop_at
@@ -307,7 +324,7 @@ pub(crate) fn kernel_lease(
         term: lease.term,
         stop_at: lease.stop_at,
         egress_cutoff_at: cut_at,
-        has_unenrolled_dependents: has_non_members,
+        has_unenrolled_dependents,
     }
 }
 
@@ -327,14 +344,15 @@ impl GuardWorker {
                 () = sleep(delay), if wake_at.is_some() => {}
             }
         }
-        // The guard refuses to exit until it has read the last disarm request.
+        // Wait for the guard's outstanding replies first. It would refuse to exit if it had not yet
+        // processed the last disarm request.
         let drained = async {
             while !self.link.is_idle() {
                 self.link.readable().await;
                 self.link.receive_replies(boottime_now());
             }
         };
-        let _ = timeout(GUARD_RESPONSE_TIMEOUT, drained).await;
+        let _ = timeout(MIN_GUARD_RESPONSE_TIMEOUT, drained).await;
         self.link.shut_down_guard();
     }
 
@@ -354,8 +372,8 @@ impl GuardWorker {
             self.sbd_status.send_replace(sbd);
         }
         while let Some(event) = self.link.poll_event() {
-            if let GuardLinkEvent::Intervened { ticket, description: what } = event {
-                tracing::warn!(ticket_id = ticket.0, "{what}");
+            if let GuardLinkEvent::Intervened { ticket, description } = event {
+                tracing::warn!(ticket_id = ticket.0, "{description}");
             }
         }
         for pending in std::mem::take(&mut self.pending_arms) {
@@ -401,7 +419,8 @@ impl GuardWorker {
             {
                 Some(Err(ArmError::Refused(code)))
             }
-            // The link reports the end of the guard's stop before it arms the ticket again.
+            // Keep waiting while the guard is reachable. It may have just finished stopping the
+            // ticket, in which case the link is about to arm the ticket again.
             Some(_) if self.link.unavailable_reason().is_none() && now < pending.stop_deadline => {
                 None
             }
@@ -473,12 +492,13 @@ impl GuardWorker {
             directory: Some(Registry::new(&self.executor_settings.owner).ticket_dir(&lease.ticket)),
         };
         let (ticket, times) = (guard_ticket_id(&lease.ticket), self.link.timing());
-        // Changing the margin requires a reconnect, but the guard refuses a lease shorter than its
-        // margin.
-        let new_margin = self.link.unavailable_reason().is_some()
+        // Changing the margin costs a reconnect. So it is changed only if the link is down anyway,
+        // or if this stop window is shorter than the margin, because the guard could then refuse
+        // the lease.
+        let needs_new_margin = self.link.unavailable_reason().is_some()
             || lease.stop_window < times.last_resort_margin;
         self.leases.insert(lease.ticket.clone(), lease);
-        if new_margin {
+        if needs_new_margin {
             let shortest =
                 self.leases.values().map(|lease| last_resort_margin(&self.settings, lease)).min();
             self.link.set_timing(GuardTiming {
@@ -519,7 +539,7 @@ mod tests {
     #[test]
     fn pending_arm_fails_when_ticket_is_disarmed() {
         let zero = Duration::ZERO;
-        let link = Settings {
+        let link = GuardLinkSettings {
             socket: "/none".into(),
             last_resort: tierce_guard_client::GuardMode::KILL,
             program: None,
@@ -528,7 +548,7 @@ mod tests {
             last_resort_margin: zero,
             stop_margin: zero,
             stop_budget: zero,
-            response_timeout: GUARD_RESPONSE_TIMEOUT,
+            response_timeout: MIN_GUARD_RESPONSE_TIMEOUT,
         };
         let mut worker = GuardWorker {
             link: GuardLink::new(link, times),

@@ -17,8 +17,8 @@ use crate::request::{NodeState, TicketUse};
 use crate::settings::NodeSettings;
 use crate::view::{FenceTestResult, FencingCounts, FencingView, MembershipView};
 
-/// Receives the result of a change.
-pub(crate) type Ack = oneshot::Sender<Result<(), NodeError>>;
+/// The channel on which the node's task reports whether a requested change succeeded.
+pub(crate) type AckSender = oneshot::Sender<Result<(), NodeError>>;
 
 #[derive(Debug)]
 pub enum NodeCommand {
@@ -31,33 +31,37 @@ pub enum NodeCommand {
     GetMembership(oneshot::Sender<MembershipView>),
     GetMetricsData(oneshot::Sender<(Document, FencingCounts, tierce_reconciler::RepairCounts)>),
     /// Applies a v2 patchset. Acknowledged once every member has it.
-    PatchCib(String, Ack),
+    PatchCib(String, AckSender),
     /// Lists the consequences of this configuration without applying it.
     CompareCib(Box<Document>, oneshot::Sender<Vec<Consequence>>),
     /// Replaces the configuration; `true` forces the change. Acknowledged once every member has it.
-    PushCib(Box<Document>, bool, Ack),
+    PushCib(Box<Document>, bool, AckSender),
     /// Changes tickets or attributes in the status section. Acknowledged once the CIB has them.
-    UpdateStatus(Vec<StatusChange>, Ack),
+    UpdateStatus(Vec<StatusChange>, AckSender),
     /// Acknowledged once the site has accepted the request.
-    FenceNode(String, Ack),
+    FenceNode(String, AckSender),
     /// Acknowledged once a device has powered the node on.
-    PowerOnNode(String, Ack),
-    /// Switches no power.
+    PowerOnNode(String, AckSender),
+    /// Checks that the fence devices respond and can report each node's power state. No machine is
+    /// switched on or off.
     TestFenceDevices(oneshot::Sender<Vec<FenceTestResult>>),
     /// The guard has stopped these resources on this node.
     ReportStopped(Vec<String>),
     /// Passes a ticket's lease to the site. Acknowledged once the site has it.
-    HoldTicket(HeldLease, Ack),
+    HoldTicket(HeldLease, AckSender),
     /// Queries whether resources may run under the ticket, or are still running.
     GetTicketUse(String, oneshot::Sender<TicketUse>),
-    /// Ticket and term. Acknowledged once no resource runs under the ticket.
-    ReleaseTicket(String, Option<u64>, Ack),
-    /// Like `ReleaseTicket`, but as a planned stop under the given term.
-    DrainTicket(String, u64, Ack),
+    /// Releases the named ticket, unless it is held under a newer term than the given one.
+    /// Acknowledged once no resource runs under the ticket.
+    ReleaseTicket(String, Option<u64>, AckSender),
+    /// Like `ReleaseTicket`, but the ticket stays granted and on standby until its resources have
+    /// stopped, so that its lease can be extended meanwhile.
+    DrainTicket(String, u64, AckSender),
     /// Renews the leases of tickets that are still granted.
     ExtendLeases(Vec<HeldLease>),
-    /// Allows a released term to be used again. Carries the time of the agent's request.
-    ReopenTicket(String, Duration, Ack),
+    /// Lets the agent hold the named ticket again under a term that it has released. The `Duration`
+    /// is the time of the agent's request, on `CLOCK_BOOTTIME`.
+    ReopenTicket(String, Duration, AckSender),
     /// Carries the channel to the agent. The response is an id for the connection.
     AgentConnected(mpsc::Sender<NodeToAgent>, oneshot::Sender<u64>),
     /// The number is the connection id that `AgentConnected` returned.
@@ -68,16 +72,18 @@ pub enum NodeCommand {
     GetFencings(oneshot::Sender<Vec<FencingView>>),
     /// An operator has verified that a machine is off. Acknowledged once the site has recorded
     /// that.
-    ConfirmNodeDown(Confirmation, Ack),
-    DiscardJournal(Ack),
+    ConfirmNodeDown(Confirmation, AckSender),
+    DiscardJournal(AckSender),
     /// Applies a changed node list or new keys.
     ReloadSettings(Box<NodeSettings>, oneshot::Sender<Result<(), NodeRuntimeError>>),
     /// Stops everything here and leaves the site. The sender is dropped when the node has left.
     Leave(oneshot::Sender<()>),
 }
 
-/// A running node. It leaves the ring when all its handles are dropped. The other nodes must then
-/// fence it or find what it still runs.
+/// A handle for sending commands to a running node.
+///
+/// If all handles are dropped, the node leaves the ring without stopping its resources, and may be
+/// fenced. Send `NodeCommand::Leave` for a clean shutdown.
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
     pub(crate) commands: mpsc::Sender<NodeCommand>,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tierce_cib::agents::{InstalledAgents, Parameter};
 use tierce_executor::{Metadata, ResourceSpec};
 use tierce_fencing::AgentDirs;
-use tierce_sys::process::{CaptureLimit, Runner};
+use tierce_sys::process::{CaptureLimit, ProgramRunner};
 
 use crate::NodeRuntimeError;
 use crate::actions::ActionExecutor;
@@ -31,12 +31,13 @@ const INIT_SCRIPT_DIR: &str = "/etc/init.d";
 ///
 /// Fails if the executor cannot be created.
 pub async fn discover_installed_agents(
-    file: &NodeSettings,
+    settings: &NodeSettings,
     used: &BTreeSet<String>,
 ) -> Result<InstalledAgents, NodeRuntimeError> {
-    let agents = ActionExecutor::for_external_process(file)?;
+    let agents = ActionExecutor::for_external_process(settings)?;
     let ocf = agents.executor.settings().ocf_root.join("resource.d");
-    let fence = file.fence_agent_dir.clone().unwrap_or_else(|| AgentDirs::default().fence_agents);
+    let fence =
+        settings.fence_agent_dir.clone().unwrap_or_else(|| AgentDirs::default().fence_agents);
     let mut discovered = InstalledAgents {
         names: installed_agent_names(&ocf, &fence, used),
         ..InstalledAgents::default()
@@ -87,7 +88,8 @@ fn installed_agent_names(ocf: &Path, fence: &Path, used: &BTreeSet<String>) -> B
         .collect();
     let services = units.iter().filter_map(|unit| unit.strip_suffix(".service"));
     let services = services.flat_map(|name| [format!("systemd:{name}"), format!("service:{name}")]);
-    // A unit may be named with its suffix, and a template unit by its instance.
+    // The CIB may name a unit with its suffix (`web.service`), or as an instance (`web@1`) for
+    // which only the template `web@.service` is installed.
     let is_unit = |name: &str| {
         let full_name = tierce_executor::unit_name(name);
         let template = full_name.split_once('@').and_then(|(template, instance)| {
@@ -110,10 +112,10 @@ fn installed_agent_names(ocf: &Path, fence: &Path, used: &BTreeSet<String>) -> B
 async fn fetch_fence_agent_metadata(program: &Path) -> Option<Metadata> {
     let mut command = Command::new(program);
     command.args(["-o", "metadata"]).env_clear().env("PATH", AgentDirs::default().search_path);
-    let runner = Runner {
+    let runner = ProgramRunner {
         stdout: CaptureLimit::Head(MAX_METADATA_BYTES),
         kill_wait: Duration::ZERO,
-        ..Runner::new(METADATA_TIMEOUT)
+        ..ProgramRunner::new(METADATA_TIMEOUT)
     };
     let output = runner.output(&mut command).await.ok()?;
     Metadata::parse(str::from_utf8(&output.stdout).ok()?).ok()
@@ -143,12 +145,12 @@ mod tests {
         write_fake_agent(&ocf.join("resource.d/acme/mute"), "");
         write_fake_agent(&fence.join("fence_acme"), metadata);
         write_fake_agent(&fence.join("ls"), metadata);
-        let mut file = NodeSettings::standalone("n1");
-        file.state_dir = dir.path().join("site");
-        (file.ocf_root, file.fence_agent_dir) = (Some(ocf), Some(fence));
+        let mut settings = NodeSettings::standalone("n1");
+        settings.state_dir = dir.path().join("site");
+        (settings.ocf_root, settings.fence_agent_dir) = (Some(ocf), Some(fence));
         let used = ["ocf:acme:turbine", "ocf:acme:mute", "stonith:fence_acme", "ocf:acme:none"];
         let discovered =
-            discover_installed_agents(&file, &used.map(str::to_owned).into()).await.unwrap();
+            discover_installed_agents(&settings, &used.map(str::to_owned).into()).await.unwrap();
         let names: Vec<bool> = used.map(|name| discovered.names.contains(name)).into();
         assert_eq!(names, [true, true, true, false]);
         assert!(!discovered.names.contains("stonith:ls"));

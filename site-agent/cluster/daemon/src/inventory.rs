@@ -24,25 +24,26 @@ use tierce_guard_client::GuardMode;
 
 use crate::findings::{
     BPF_FAULT_ATTR, ClusterManager, LAST_RESORT_ATTR, UNCONTAINED_FAULT_PREFIX, is_confirmed_down,
-    is_node_online, member_node_names, node_reports, transient_attributes,
+    is_node_online, member_node_names, node_attribute_reports, transient_attributes,
 };
 
-/// Covers each ticket that has dependents, and includes the containment faults that nodes have
-/// reported.
+/// Maps each ticket to the resources that depend on it, taking into account the containment faults
+/// that nodes have reported. Tickets without dependents have no entry.
 pub fn ticket_inventories(doc: &Document, manager: ClusterManager) -> BTreeMap<String, Inventory> {
-    let reports = node_reports(doc, UNCONTAINED_FAULT_PREFIX).into_iter();
+    let reports = node_attribute_reports(doc, UNCONTAINED_FAULT_PREFIX).into_iter();
     let observed = reports
         .filter_map(|report| Some((report.suffix, serde_json::from_str(report.value).ok()?)));
     let mut by_ticket = build_inventories(doc, manager, &observed.collect());
-    let lacks_bpf = !node_reports(doc, BPF_FAULT_ATTR).is_empty();
+    let lacks_bpf = !node_attribute_reports(doc, BPF_FAULT_ATTR).is_empty();
     for inventory in by_ticket.values_mut() {
         inventory.lacks_bpf = lacks_bpf;
     }
     by_ticket
 }
 
-/// Returns true if lease expiry is guaranteed to stop these resources on each of Tierce's nodes
-/// (G1).
+/// Returns true if the resources in `inventory` cannot outlive their lease on any node. Every
+/// node that is not known to be down needs a guard, and that guard must reset the machine unless
+/// all the resources are contained.
 pub(crate) fn is_stop_guaranteed(doc: &Document, inventory: &Inventory) -> bool {
     let resources = || inventory.resources.iter();
     let is_contained = resources().all(|resource| !resource.containment.needs_safeguard());
@@ -52,7 +53,8 @@ pub(crate) fn is_stop_guaranteed(doc: &Document, inventory: &Inventory) -> bool 
         let mode = transient_attributes(doc, node)
             .get(LAST_RESORT_ATTR)
             .and_then(|text| text.parse().map(GuardMode::On).ok());
-        // The inventory lacks the observations of a lost node.
+        // Containment counts only for an online node, because the inventory omits any containment
+        // faults that a lost node has reported.
         mode.is_some_and(|mode| mode.resets_machine() || is_contained && is_node_online(doc, node))
     };
     is_guarded
@@ -82,14 +84,17 @@ pub fn assess_protection(
 /// The resources under tickets that should be contained, without their parameters.
 pub(crate) fn contained_resources(doc: &Document) -> Vec<ResourceSpec> {
     let ids = IdIndex::new(doc);
-    let tied = ticket_dependencies(doc).into_iter().filter(|(_, tied)| !tied.tickets.is_empty());
-    tied.filter_map(|(id, _)| {
-        let (agent, contained) = agent_and_contained_flag(doc, &ids, id)?;
-        let mut spec = ResourceSpec::new(id, &agent).ok()?;
-        spec.contained = contained;
-        expected_containment(&agent, contained).is_contained().then_some(spec)
-    })
-    .collect()
+    let dependency = ticket_dependencies(doc)
+        .into_iter()
+        .filter(|(_, dependency)| !dependency.tickets.is_empty());
+    dependency
+        .filter_map(|(id, _)| {
+            let (agent, contained) = agent_and_contained_flag(doc, &ids, id)?;
+            let mut spec = ResourceSpec::new(id, &agent).ok()?;
+            spec.contained = contained;
+            expected_containment(&agent, contained).is_contained().then_some(spec)
+        })
+        .collect()
 }
 
 /// The resources that systemd runs on this machine, without their parameters.
@@ -105,8 +110,10 @@ pub(crate) fn systemd_resources(doc: &Document) -> Vec<ResourceSpec> {
 
 /// How long Tierce's nodes may take for the planned stop of each ticket.
 pub(crate) fn ticket_stop_timeouts(doc: &Document) -> BTreeMap<String, Duration> {
-    let (ids, reports) =
-        (IdIndex::new(doc), node_reports(doc, &format!("{TIMEOUT_ATTRIBUTE_PREFIX}stop-")));
+    let (ids, reports) = (
+        IdIndex::new(doc),
+        node_attribute_reports(doc, &format!("{TIMEOUT_ATTRIBUTE_PREFIX}stop-")),
+    );
     let default = |id: &str| {
         let (agent, contained) = agent_and_contained_flag(doc, &ids, id)?;
         let matching = reports.iter().filter(|report| report.suffix == id);
@@ -115,10 +122,13 @@ pub(crate) fn ticket_stop_timeouts(doc: &Document) -> BTreeMap<String, Duration>
         has_service_timeout(agent.split(':').next()?, contained)
             .then_some(longest.unwrap_or(SERVICE_TIMEOUT))
     };
-    let endings = weighted_ticket_teardowns(doc, |_, id, timeout| {
+    let teardowns = weighted_ticket_teardowns(doc, |_, id, timeout| {
         timeout.or_else(|| default(id)).unwrap_or(DEFAULT_OPERATION_TIMEOUT)
     });
-    endings.into_iter().map(|(ticket, ending)| (ticket.to_owned(), ending.max_duration)).collect()
+    teardowns
+        .into_iter()
+        .map(|(ticket, teardown)| (ticket.to_owned(), teardown.max_duration))
+        .collect()
 }
 
 fn build_inventories(
@@ -127,10 +137,10 @@ fn build_inventories(
     observed: &BTreeMap<&str, UncontainedReason>,
 ) -> BTreeMap<String, Inventory> {
     let (ids, mut by_ticket) = (IdIndex::new(doc), BTreeMap::<String, Inventory>::new());
-    for (id, tied) in ticket_dependencies(doc) {
-        for (ticket, hold) in tied.tickets {
+    for (id, dependency) in ticket_dependencies(doc) {
+        for (ticket, loss_effect) in dependency.tickets {
             let (agent, declared) = agent_and_contained_flag(doc, &ids, id).unwrap_or_default();
-            let containment = match (expected_containment(&agent, declared), hold) {
+            let containment = match (expected_containment(&agent, declared), loss_effect) {
                 (_, LossEffect::Freeze) => {
                     Containment::Uncontained(UncontainedReason::FreezePolicy)
                 }
@@ -144,7 +154,7 @@ fn build_inventories(
                 (expected, LossEffect::Stop) => expected,
             };
             let mut resource = Resource {
-                top_level_id: Some(tied.top_level_id.to_owned()),
+                top_level_id: Some(dependency.top_level_id.to_owned()),
                 ..Resource::new(id, containment)
             };
             if let Some(reason) = observed.get(id) {
@@ -160,14 +170,15 @@ fn build_inventories(
             }
         }
     }
-    // A default timeout says nothing about the time that a stop needs.
+    // Only explicit timeouts count towards the stop chain, because a default timeout says nothing
+    // about how long a stop takes.
     let chains = weighted_ticket_teardowns(doc, |ticket, id, timeout| {
         let is_counted =
             || by_ticket[ticket].resources.iter().any(|r| r.id == id && needs_stop_action(r));
         timeout.filter(|_| is_counted()).unwrap_or_default()
     });
-    for (ticket, ending) in chains {
-        by_ticket.entry(ticket.to_owned()).or_default().stop_chain_duration = ending.max_duration;
+    for (ticket, teardown) in chains {
+        by_ticket.entry(ticket.to_owned()).or_default().stop_chain_duration = teardown.max_duration;
     }
     by_ticket
 }
@@ -183,8 +194,9 @@ fn has_recurring_monitor(ids: &IdIndex<'_>, id: &str) -> bool {
     })
 }
 
-/// A primitive's agent and its [`CONTAINED_META_ATTRIBUTE`], with the scheduler's precedence.
-/// `None` for a bundle.
+/// Returns a primitive's resource agent and its [`CONTAINED_META_ATTRIBUTE`]. As in the scheduler,
+/// the attribute is inherited from the parents and then from `rsc_defaults`. Returns `None` if `id`
+/// is not a primitive, such as a bundle.
 fn agent_and_contained_flag<'a>(
     doc: &'a Document,
     ids: &IdIndex<'a>,
@@ -193,12 +205,12 @@ fn agent_and_contained_flag<'a>(
     let resource = CibResource::from_element(ids.get_by_name_and_id("primitive", id)?, ids)?;
     let (class, kind) = (resource.attr("class")?, resource.attr("type")?);
     let agent = Some(Agent { class, provider: resource.attr("provider"), agent_type: kind });
-    let (situation, mut meta) =
+    let (rule_context, mut meta) =
         (RuleContext { agent, ..RuleContext::default() }, NvPairs::default());
-    meta.merge_sets(resource.attribute_sets("meta_attributes"), ids, &situation);
+    meta.merge_sets(resource.attribute_sets("meta_attributes"), ids, &rule_context);
     let parents = std::iter::successors(resource.element.parent(), |element| element.parent());
     for ancestor in parents.chain(doc.root().child("configuration")?.child("rsc_defaults")) {
-        meta.merge_sets(ancestor.children_named("meta_attributes"), ids, &situation);
+        meta.merge_sets(ancestor.children_named("meta_attributes"), ids, &rule_context);
     }
     Some((resource.agent_spec()?, meta.get(CONTAINED_META_ATTRIBUTE).and_then(parse_bool)))
 }

@@ -97,7 +97,8 @@ impl JournalStore {
         }
         let completion_tx = self.completion_tx.clone();
         let writer = Writer::spawn(MAX_PENDING_WRITES, move |completion| {
-            // The channel has capacity for every write that can be in flight.
+            // `try_send` never finds the channel full, because it has room for every write that can
+            // be in flight.
             let _ = completion_tx.try_send(completion);
         });
         let failed = |source: std::io::Error| StoreError::Io {

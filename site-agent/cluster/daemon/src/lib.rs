@@ -8,14 +8,14 @@
 //! |---|---|
 //! | `handle` | sends commands to the node's task |
 //! | `task` | carries out the node's effects, and returns the results to it |
-//! | `actions` | operations through the executor; recurring ones until they are cancelled |
+//! | `actions` | runs resource operations through the executor, and repeats recurring ones |
 //! | `alerts` | runs the CIB's alert agents |
 //! | `guard` | has the node's guard stop a ticket's resources in time if this process does not |
 //! | `ticket_resources` | records what runs under tickets, so that another process can stop it |
 //! | `devices` | fence devices and topology, parsed from the CIB |
 //! | [`agent`], `journal` | lets the site's agent act, and keeps its journal |
 //! | `arbitrator` | asks whether this half of the site may continue |
-//! | `locks`, [`ctdb_lock()`] | locks on the ring's quorum, and CTDB's helper that takes one |
+//! | `locks`, `ctdb_lock` | locks on the ring's quorum, and CTDB's helper that takes one |
 //! | [`control`], [`request`] | the control socket, and its typed requests |
 //! | [`commands`] | Pacemaker's command names, which agents call |
 //! | [`findings`] | findings about the cluster's health, for `tierce status` |
@@ -66,7 +66,7 @@ mod ticket_resources;
 
 pub use actions::run_manual_action;
 pub use ctdb_lock::run_ctdb_lock_helper;
-pub use devices::{fence_devices, fencing_errors};
+pub use devices::{fence_devices, fencing_config_errors};
 pub use error::NodeRuntimeError;
 pub use handle::{NodeCommand, NodeHandle};
 pub use installed::discover_installed_agents;

@@ -19,7 +19,7 @@ use tierce_lock::wire::{
 };
 use tierce_lock::{ClaimId, LockTable};
 use tierce_ring::{NodeId, RingId};
-use tierce_rpc::{Connection, FrameError, Limits, Listener};
+use tierce_rpc::{Connection, FrameError, Listener, ServerLimits};
 use tierce_transport::{Event, EventStream, Membership};
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::task::{JoinSet, LocalSet};
@@ -32,13 +32,14 @@ pub(crate) fn time_since_boot() -> Duration {
     Duration::from_nanos(tierce_guard::boottime_now().0)
 }
 
-/// The marker exists once the node process has given a client a quorum lease.
+/// Returns the path of a marker file, which is created when a lock client first gets a quorum
+/// lease. It tells the next node process that such a lease may still be running.
 fn lease_marker_path(settings: &NodeSettings) -> PathBuf {
     settings.control_socket.with_extension("lent")
 }
 
-/// Waits for the quorum leases of this node's previous process to expire, because the ring would
-/// forget them.
+/// Waits until any quorum lease that the previous node process gave to a lock client has expired.
+/// The new process does not know those leases, so the ring that it joins would not wait for them.
 pub(crate) async fn wait_for_previous_leases(settings: &NodeSettings) {
     if lease_marker_path(settings).exists() {
         sleep(settings.ring_timing().vote_binding()).await;
@@ -48,7 +49,8 @@ pub(crate) async fn wait_for_previous_leases(settings: &NodeSettings) {
 
 /// Published by the node's task for the server thread.
 struct NodeTiming {
-    /// Zero for a ticket that is no longer held. Tickets granted manually have no entry.
+    /// When each ticket's resources must begin to stop, on `CLOCK_BOOTTIME`. The time is zero for a
+    /// ticket that is no longer held. Tickets granted without a lease have no entry.
     ticket_deadlines: BTreeMap<String, Duration>,
     token_timeout: Duration,
 }
@@ -93,7 +95,8 @@ impl LockServerHandle {
     }
 
     pub(crate) fn update_timing(&self, held: Vec<HeldLease>, token: Duration) {
-        // The server reads these values on demand, so it need not be woken.
+        // The closure returns false, so that the server thread is not woken. It reads these values
+        // when a client asks.
         self.timing.send_if_modified(|timing| {
             timing.ticket_deadlines.values_mut().for_each(|end| *end = Duration::ZERO);
             timing
@@ -104,7 +107,9 @@ impl LockServerHandle {
         });
     }
 
-    /// Ends the quorum lease of the site's agent early, unless a lock client still has one.
+    /// Tells the ring that the local agent no longer relies on this node's quorum lease, so that
+    /// other nodes need not wait for it to expire. Does nothing while a lock client still relies on
+    /// the lease.
     pub(crate) async fn reclaim_quorum_lease(&self, ring: &Membership) {
         let quorum_lease = self.last_lease_end.lock().await;
         if quorum_lease.is_none_or(|until| until <= time_since_boot()) {
@@ -133,10 +138,10 @@ struct ClientState {
 
 impl LockServer {
     async fn run(self: Rc<Self>, listener: Listener, mut events: EventStream) -> io::Result<()> {
-        let limits = Limits {
+        let limits = ServerLimits {
             max_connections: MAX_LOCK_CLIENTS,
             max_request_bytes: MAX_LINE_BYTES,
-            // A claim lasts as long as its connection.
+            // An idle connection is never closed, because that would release the client's lock.
             request_timeout: Duration::MAX,
             reply_timeout: CONTROL_TIMEOUT,
         };

@@ -9,8 +9,9 @@
 //! - `ask FILE forget-journal` discards the journal of the site's agent. Use it when the ledger's
 //!   other members have found that journal to be an older copy.
 //!
-//! Under the name of one of Pacemaker's commands, it acts as that command for resource agents.
-//! Under the name `tierce-ctdb-lock`, it takes CTDB's cluster lock.
+//! When it is called through a link named after a Pacemaker command, such as `crm_attribute`, the
+//! program acts as that command for resource agents. Called as `tierce-ctdb-lock`, it takes CTDB's
+//! cluster lock.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
@@ -110,29 +111,33 @@ fn main() -> ExitCode {
 }
 
 fn run_node(path: &Path) -> Result<(), BoxError> {
-    let file = NodeSettings::read(path)?;
-    let _instance_lock = acquire_instance_lock(&file.control_socket.with_extension("lock"))?;
+    let settings = NodeSettings::read(path)?;
+    let _instance_lock = acquire_instance_lock(&settings.control_socket.with_extension("lock"))?;
     let _log = tierce_trace::init(tierce_trace::TraceOptions {
-        owner: file.control_socket.display().to_string(),
-        ..tierce_trace::TraceOptions::for_daemon(format!("site@{}", file.node))
+        owner: settings.control_socket.display().to_string(),
+        ..tierce_trace::TraceOptions::for_daemon(format!("site@{}", settings.node))
     })?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let server = bind_control_socket(&file.control_socket)?;
-        let metrics_listener = match file.metrics_address {
-            Some(address) => {
-                Some(TcpListener::bind(address).await.map_err(|e| format!("metrics at {address}: \
-                     {e}"))?)
-            }
+        let server = bind_control_socket(&settings.control_socket)?;
+        let metrics_listener = match settings.metrics_address {
+            Some(address) => Some(TcpListener::bind(address).await.map_err(|e| {
+                format!(
+                    "metrics at {address}: \
+                     {e}"
+                )
+            })?),
             None => None,
         };
-        let handle = NodeHandle::start(&file).await?;
+        let handle = NodeHandle::start(&settings).await?;
         if let Some(listener) = metrics_listener {
-            tokio::spawn(metrics::serve(listener, handle.clone(), file.clone()));
+            tokio::spawn(metrics::serve(listener, handle.clone(), settings.clone()));
         }
         let (mut terminate, mut hangup) =
             (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
-        // The socket is served until the end: the agent renews leases, and stop actions call it.
+        // The shutdown runs alongside the accept loop, because the control socket is needed until
+        // the node has left: the agent renews leases through it, and stopping resource agents call
+        // it.
         let mut shutdown = std::pin::pin!(async {
             terminate.recv().await;
             notify_systemd(NotifyState::Stopping);
@@ -141,11 +146,17 @@ fn run_node(path: &Path) -> Result<(), BoxError> {
         notify_systemd(NotifyState::Ready);
         loop {
             tokio::select! {
-                connection = server.accept() => drop(tokio::spawn(serve_connection(handle.clone(), connection))),
-                _ = hangup.recv() => match reload_settings(&handle, ReloadSettings(path.to_owned())).await {
-                    Ok(()) => tracing::info!("node configuration reloaded"),
-                    Err(error) => tracing::error!(%error, "cannot reload the node configuration"),
-                },
+                connection = server.accept() => {
+                    drop(tokio::spawn(serve_connection(handle.clone(), connection)));
+                }
+                _ = hangup.recv() => {
+                    match reload_settings(&handle, ReloadSettings(path.to_owned())).await {
+                        Ok(()) => tracing::info!("node configuration reloaded"),
+                        Err(error) => {
+                            tracing::error!(%error, "cannot reload the node configuration");
+                        }
+                    }
+                }
                 () = &mut shutdown => return Ok(()),
             }
         }
@@ -154,7 +165,8 @@ fn run_node(path: &Path) -> Result<(), BoxError> {
 
 /// Keeps a second process of this node from taking the socket of the first.
 fn acquire_instance_lock(path: &Path) -> Result<Flock<std::fs::File>, BoxError> {
-    // A process that was killed just now holds the lock for some more milliseconds.
+    // Retry for half a second, because a node process that has just been killed still holds the
+    // lock for a few milliseconds.
     for _ in 0..50 {
         let file = secret::open_lock_file(path).map_err(|e| format!("{}: {e}", path.display()))?;
         if let Ok(lock) = Flock::lock(file, FlockArg::LockExclusiveNonblock) {
@@ -175,14 +187,14 @@ fn notify_systemd(state: NotifyState<'_>) {
 fn hold_ticket(file: &str, ticket: &str, term: &str, ms: &str) -> Result<(), BoxError> {
     let (ticket, term) = (ticket.to_owned(), term.parse()?);
     let until = boottime() + Duration::from_millis(ms.parse()?);
-    let rest = Duration::from_secs(2);
+    let stop_window = Duration::from_secs(2);
     submit_change(
         file,
         HoldTickets(vec![HeldLease {
             ticket,
             term,
             stop_at: until,
-            stop_window: rest,
+            stop_window,
             max_drift_ppm: 10_000,
         }]),
     )

@@ -1,8 +1,8 @@
 //! The node's Prometheus metrics. Nodes, resources and votes use the names that dashboards for
 //! Pacemaker expect. The other metrics are Tierce's own.
 //!
-//! A scrape never delays the node. The node's task copies its CIB, another thread builds the text,
-//! and a second scrape within a second gets the same text.
+//! A scrape costs the node's task little: the task only copies its CIB, and another thread builds
+//! the text. Further scrapes within a second get the cached text.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use tierce_cib::time::Moment;
 use tierce_cib::values::{INFINITY, parse_score};
 use tierce_cib::xml::{Document, Element};
 use tierce_metrics::http::{self, HttpResponse, Request};
-use tierce_metrics::{CONTENT_TYPE, MetricsPage, node as list};
+use tierce_metrics::{CONTENT_TYPE, MetricsPage, node as node_metrics};
 use tierce_scheduler::simulate::crm_mon_xml;
 use tierce_sys::clock::unix_time;
 use tokio::net::TcpListener;
@@ -91,42 +91,42 @@ async fn take_snapshot(handle: &NodeHandle) -> Result<MetricsSnapshot, NodeRunti
 fn render_metrics(settings: &NodeSettings, snapshot: MetricsSnapshot) -> String {
     let mut page = MetricsPage::default();
     let node = settings.node.as_str();
-    page.add_sample(&list::BUILD_INFO, &[node, env!("CARGO_PKG_VERSION")], 1.0);
+    page.add_sample(&node_metrics::BUILD_INFO, &[node, env!("CARGO_PKG_VERSION")], 1.0);
     page.add_flag(
-        &list::AGENT_ACTIVE,
+        &node_metrics::AGENT_ACTIVE,
         &[node],
         snapshot.state.active_agent_node.as_deref() == Some(node),
     );
-    page.add_sample(&list::FENCINGS, &[node, "proved"], snapshot.fencings.proved as f64);
-    page.add_sample(&list::FENCINGS, &[node, "failed"], snapshot.fencings.failed as f64);
+    page.add_sample(&node_metrics::FENCINGS, &[node, "proved"], snapshot.fencings.proved as f64);
+    page.add_sample(&node_metrics::FENCINGS, &[node, "failed"], snapshot.fencings.failed as f64);
     for (kind, count) in &snapshot.repairs {
-        page.add_sample(&list::REPAIRS, &[node, kind], *count as f64);
+        page.add_sample(&node_metrics::REPAIRS, &[node, kind], *count as f64);
     }
     add_quorum_metrics(&mut page, &snapshot.membership);
     add_network_metrics(&mut page, settings, &snapshot.membership);
     let result = add_cib_metrics(&mut page, snapshot.cib, snapshot.state.coordinator);
-    if let Err(why) = &result {
-        tracing::warn!("cannot collect node and resource metrics: {why}");
+    if let Err(error) = &result {
+        tracing::warn!("cannot collect node and resource metrics: {error}");
     }
-    page.add_flag(&list::SCRAPE_SUCCESS, &["corosync"], true);
-    page.add_flag(&list::SCRAPE_SUCCESS, &["pacemaker"], result.is_ok());
+    page.add_flag(&node_metrics::SCRAPE_SUCCESS, &["corosync"], true);
+    page.add_flag(&node_metrics::SCRAPE_SUCCESS, &["pacemaker"], result.is_ok());
     page.render()
 }
 
 fn add_quorum_metrics(page: &mut MetricsPage, view: &MembershipView) {
-    page.add_flag(&list::QUORATE, &[], view.quorate);
+    page.add_flag(&node_metrics::QUORATE, &[], view.quorate);
     for (kind, votes) in [
         ("expected_votes", view.expected_votes),
         ("highest_expected", view.expected_votes),
         ("total_votes", view.present_votes),
         ("quorum", view.required_votes),
     ] {
-        page.add_sample(&list::VOTES, &[kind], votes.into());
+        page.add_sample(&node_metrics::VOTES, &[kind], votes.into());
     }
     for node in view.nodes.iter().filter(|node| node.absence_reason.is_none()) {
         let local = if node.name == view.node { "true" } else { "false" };
         let labels = [&*node.id.to_string(), &node.name, local];
-        page.add_sample(&list::MEMBER_VOTES, &labels, node.votes.into());
+        page.add_sample(&node_metrics::MEMBER_VOTES, &labels, node.votes.into());
     }
 }
 
@@ -139,9 +139,9 @@ fn add_network_metrics(page: &mut MetricsPage, settings: &NodeSettings, view: &M
     for node in &view.nodes {
         for (network, path) in node.paths.iter().enumerate() {
             let labels = [&*settings.node, &node.name, &network.to_string()];
-            page.add_flag(&list::PATH_UP, &labels, is_path_up(path));
+            page.add_flag(&node_metrics::PATH_UP, &labels, is_path_up(path));
             if let Some(us) = path.round_trip_us.filter(|_| is_path_up(path)) {
-                page.add_sample(&list::PATH_RTT, &labels, us as f64 / 1e6);
+                page.add_sample(&node_metrics::PATH_RTT, &labels, us as f64 / 1e6);
             }
         }
     }
@@ -153,9 +153,9 @@ fn add_network_metrics(page: &mut MetricsPage, settings: &NodeSettings, view: &M
         faulty += u32::from(!is_healthy);
         let ring = view.ring.as_deref().unwrap_or_default();
         let labels = [ring, &local.id.to_string(), &number.to_string(), &address.ip().to_string()];
-        page.add_flag(&list::RINGS, &labels, is_healthy);
+        page.add_flag(&node_metrics::RINGS, &labels, is_healthy);
     }
-    page.add_sample(&list::RING_ERRORS, &[], faulty.into());
+    page.add_sample(&node_metrics::RING_ERRORS, &[], faulty.into());
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -171,7 +171,7 @@ fn add_cib_metrics(
     mut cib: Document,
     dc: Option<u32>,
 ) -> Result<(), ScrapeError> {
-    page.add_flag(&list::STONITH_ENABLED, &[], devices::is_fencing_enabled(&cib));
+    page.add_flag(&node_metrics::STONITH_ENABLED, &[], devices::is_fencing_enabled(&cib));
     add_location_metrics(page, &cib);
     if let Some(dc) = dc {
         let root = cib.root().node_id();
@@ -185,10 +185,14 @@ fn add_cib_metrics(
         match part.name() {
             "nodes" => part.children().for_each(|node| add_node_metrics(page, node)),
             "resources" => {
-                let mut flags = ResourceFlags::new();
+                let mut flags = ResourceStatusSamples::new();
                 collect_resource_flags(&mut flags, part, "", "");
                 for (labels, value) in flags {
-                    page.add_flag(&list::RESOURCES, &labels.each_ref().map(String::as_str), value);
+                    page.add_flag(
+                        &node_metrics::RESOURCES,
+                        &labels.each_ref().map(String::as_str),
+                        value,
+                    );
                 }
             }
             "node_history" => part.children().for_each(|node| add_fail_count_metrics(page, node)),
@@ -216,19 +220,19 @@ fn add_node_metrics(page: &mut MetricsPage, node: Element<'_>) {
     ] {
         let is_set = attr_or_empty(node, if status == "dc" { "is_dc" } else { status }) == "true";
         page.add_flag(
-            &list::NODES,
+            &node_metrics::NODES,
             &[attr_or_empty(node, "name"), attr_or_empty(node, "type"), status],
             is_set,
         );
     }
 }
 
-/// The flags by their labels. Stopped instances of a clone have equal labels, and a scraper
-/// accepts each series only once.
-type ResourceFlags = BTreeMap<[String; 8], bool>;
+/// The samples of the resource metric, keyed by their label values. The map merges stopped
+/// instances of a clone, which have equal labels, because Prometheus rejects duplicate series.
+type ResourceStatusSamples = BTreeMap<[String; 8], bool>;
 
 fn collect_resource_flags(
-    flags: &mut ResourceFlags,
+    flags: &mut ResourceStatusSamples,
     parent: Element<'_>,
     group: &str,
     clone: &str,
@@ -243,7 +247,12 @@ fn collect_resource_flags(
     }
 }
 
-fn collect_primitive_flags(flags: &mut ResourceFlags, rsc: Element<'_>, group: &str, clone: &str) {
+fn collect_primitive_flags(
+    flags: &mut ResourceStatusSamples,
+    rsc: Element<'_>,
+    group: &str,
+    clone: &str,
+) {
     let mut nodes: Vec<&str> =
         rsc.children_named("node").map(|node| attr_or_empty(node, "name")).collect();
     if nodes.is_empty() {
@@ -265,8 +274,12 @@ fn add_fail_count_metrics(page: &mut MetricsPage, node: Element<'_>) {
     for rsc in node.children_named("resource_history") {
         let labels = [attr_or_empty(node, "name"), attr_or_empty(rsc, "id")];
         let number = |name: &str| parse_score(attr_or_empty(rsc, name)).unwrap_or(0);
-        page.add_sample(&list::FAIL_COUNT, &labels, score_to_f64(number("fail-count")));
-        page.add_sample(&list::MIGRATION_THRESHOLD, &labels, number("migration-threshold").into());
+        page.add_sample(&node_metrics::FAIL_COUNT, &labels, score_to_f64(number("fail-count")));
+        page.add_sample(
+            &node_metrics::MIGRATION_THRESHOLD,
+            &labels,
+            number("migration-threshold").into(),
+        );
     }
 }
 
@@ -280,7 +293,7 @@ fn add_location_metrics(page: &mut MetricsPage, cib: &Document) {
         };
         let role = attr_or_empty(e, "role").to_lowercase();
         let labels = [attr_or_empty(e, "id"), node, attr_or_empty(e, "rsc"), &role];
-        page.add_sample(&list::LOCATION_CONSTRAINTS, &labels, score_to_f64(value));
+        page.add_sample(&node_metrics::LOCATION_CONSTRAINTS, &labels, score_to_f64(value));
     }
 }
 

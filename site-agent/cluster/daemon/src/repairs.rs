@@ -1,23 +1,23 @@
-//! Publishes a node's repairs in a node attribute, from which the site's agent copies them into its
-//! history.
+//! Publishes the machine settings that a node's reconciler has repaired, such as a deleted gate.
+//! They go into a node attribute, from which the site's agent copies them into its history.
 
 use serde::{Deserialize, Serialize};
 use tierce_cib::views::ticket_deps::ticket_dependencies;
 use tierce_cib::xml::{Document, Element};
 use tierce_reconciler::{Repair, RepairSubject};
 
-use crate::findings::{NodeReport, node_reports};
+use crate::findings::{NodeAttributeReport, node_attribute_reports};
 
 /// The value is a JSON list of the node's newest [`RepairEvent`]s.
 pub(crate) const REPAIRS_ATTRIBUTE: &str = "tierce-repairs";
 /// Older events are dropped from `REPAIRS_ATTRIBUTE` once it has this many.
-pub(crate) const MAX_EVENTS: usize = 8;
+pub(crate) const MAX_REPAIR_EVENTS: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairEvent {
     /// Milliseconds since 1970, on the clock of the repaired machine.
     pub unix_ms: u64,
-    /// The ticket that the setting protects, if that is known.
+    /// The ticket whose protection depends on the repaired setting, if known.
     pub ticket: Option<String>,
     /// A sentence that names the machine and the setting.
     pub description: String,
@@ -42,12 +42,16 @@ pub(crate) fn ticket_for_repaired_gate(doc: &Document, repair: &Repair) -> Optio
         |pair: &Element<'_>| pair.attr("value").is_some_and(|value| value.parse() == Ok(address));
     let pairs = doc.root().descendants().filter(is_address);
     let owners: Vec<_> = pairs.filter_map(|pair| pair.parent()?.parent()?.id()).collect();
-    let tied = ticket_dependencies(doc).into_iter().filter(|(id, _)| owners.contains(id));
-    tied.flat_map(|(_, tied)| tied.tickets).next().map(|(ticket, _)| ticket.to_owned())
+    let dependency = ticket_dependencies(doc).into_iter().filter(|(id, _)| owners.contains(id));
+    dependency
+        .flat_map(|(_, dependency)| dependency.tickets)
+        .next()
+        .map(|(ticket, _)| ticket.to_owned())
 }
 
 /// The newest repairs of all nodes that are up.
-pub(crate) fn read_events(doc: &Document) -> Vec<RepairEvent> {
-    let parse = |report: NodeReport<'_>| serde_json::from_str::<Vec<RepairEvent>>(report.value);
-    node_reports(doc, REPAIRS_ATTRIBUTE).into_iter().flat_map(parse).flatten().collect()
+pub(crate) fn read_repair_events(doc: &Document) -> Vec<RepairEvent> {
+    let parse =
+        |report: NodeAttributeReport<'_>| serde_json::from_str::<Vec<RepairEvent>>(report.value);
+    node_attribute_reports(doc, REPAIRS_ATTRIBUTE).into_iter().flat_map(parse).flatten().collect()
 }

@@ -121,7 +121,7 @@ pub struct ConfirmNodeDown {
     pub ignore_power_state: bool,
 }
 
-/// Tests all fence devices without switching anything.
+/// Tests all fence devices, without switching any machine on or off.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TestDevices;
 

@@ -22,8 +22,8 @@ use tierce_transport::SiteKey;
 
 pub const DEFAULT_CONTROL_SOCKET: &str = "/run/tierce/site.sock";
 
-/// The name of the file in which the agent hands the settings over.
-pub const FILE_NAME: &str = "node.toml";
+/// The agent writes this file, and the node process reads it.
+pub const NODE_SETTINGS_FILE_NAME: &str = "node.toml";
 /// The subdirectory of the node's state directory that holds the journal of the site's agent.
 pub const JOURNAL_DIR: &str = "journal";
 
@@ -111,26 +111,30 @@ impl Default for GuardSettings {
 }
 
 impl GuardSettings {
-    /// The margin W of the ticket protocol.
-    pub fn margin(&self) -> Duration {
+    /// Returns how long before the end of a lease the guard applies its last resort. This is the
+    /// watchdog timeout W of docs/protocol.md.
+    pub fn last_resort_margin(&self) -> Duration {
         Duration::from_millis(self.margin_ms)
     }
 }
 
-/// How a node announces its own crash. [`tierce_fencing::Dump`] explains the times and the NMI.
+/// How a node announces its own crash, so that a fencing does not destroy its crash dump. Other
+/// nodes receive the times as [`tierce_fencing::KdumpParameters`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
 pub struct DumpSettings {
     /// The command that reloads the crash kernel; default `kdump-config reload`.
     #[serde(rename = "loader")]
     pub reload_command: Vec<String>,
-    /// Default 30 s.
+    /// How long a fencing waits for the crash kernel's first announcement. Default: 30 s.
     pub grace_ms: u32,
-    /// Default 5 s.
+    /// How long the crash kernel must have run before its announcement proves that the node has
+    /// stopped. Default: 5 s.
     pub drain_ms: u32,
-    /// Default 10 min.
+    /// The node's power is cut if its dump makes no progress for this long. Default: 10 min.
     pub timeout_ms: u32,
-    /// Default false.
+    /// Whether to crash a silent node with a non-maskable interrupt, so that it leaves a dump.
+    /// Default: false.
     pub nmi: bool,
 }
 
@@ -214,7 +218,8 @@ pub enum InvalidSetting {
     /// The watchdog's timeout is fractional, or shorter than this many seconds.
     #[error("with this token-ms, SBD needs a watchdog timeout of {0} or more whole seconds")]
     InvalidWatchdogTimeout(u64),
-    /// Neither node of a split pair would reset itself.
+    /// Diskless SBD is combined with `two-node`. It resets a node only on loss of quorum, and both
+    /// nodes of a split pair keep their quorum.
     #[error("with `two-node`, SBD needs a disk: both nodes keep their quorum")]
     DisklessPair,
     /// The path of an SBD disk depends on the working directory.
@@ -239,18 +244,19 @@ impl NodeSettings {
         let file_error =
             |reason: String| SettingsError::InvalidFile { path: path.to_owned(), reason };
         let text = std::fs::read_to_string(path).map_err(|e| file_error(e.to_string()))?;
-        let file: Self = toml::from_str(&text).map_err(|e| file_error(e.to_string()))?;
+        let settings: Self = toml::from_str(&text).map_err(|e| file_error(e.to_string()))?;
         if let Some(public_address) =
-            file.metrics_address.filter(|address| !address.ip().is_loopback())
+            settings.metrics_address.filter(|address| !address.ip().is_loopback())
         {
             return Err(SettingsError::MetricsNotLoopback(public_address));
         }
-        file.node_id()?;
-        file.validate().map_err(|e| file_error(e.to_string()))?;
-        Ok(file)
+        settings.node_id()?;
+        settings.validate().map_err(|e| file_error(e.to_string()))?;
+        Ok(settings)
     }
 
-    /// Writes the file atomically, unless it is current: a full disk must not keep the node down.
+    /// Writes the settings to `path` atomically. The write is skipped if the file is up to date, so
+    /// that a node can still start when its disk is full.
     ///
     /// # Errors
     ///
@@ -285,7 +291,8 @@ impl NodeSettings {
     /// timeout, a two-node site has no disk, or a disk path is relative or repeated.
     pub fn sbd_guard_args(&self) -> Result<Vec<OsString>, InvalidSetting> {
         let Some(disks) = &self.guard.sbd_disks else { return Ok(Vec::new()) };
-        let (margin, ring_bound) = (self.guard.margin(), self.ring_timing().vote_binding());
+        let (margin, ring_bound) =
+            (self.guard.last_resort_margin(), self.ring_timing().vote_binding());
         if self.guard.last_resort == GuardMode::Off {
             return Err(InvalidSetting::NoWatchdog);
         }
@@ -349,8 +356,8 @@ impl NodeSettings {
         }
     }
 
-    /// Holds every file that a stop reads or writes. The directory is next to the control socket,
-    /// in `/run`, so that a stop never waits for a disk.
+    /// Returns the directory for the files that are needed to stop a ticket's resources. It is next
+    /// to the control socket, normally in `/run`, so that a stop never waits for a disk.
     pub fn runtime_dir(&self) -> PathBuf {
         self.control_socket.with_extension("d")
     }
@@ -387,7 +394,8 @@ impl NodeSettings {
             ("node", self.node == new.node),
             ("folder", self.state_dir == new.state_dir),
             ("control", self.control_socket == new.control_socket),
-            // The site's agent behaves differently if two rings can be quorate at once.
+            // `two-node` needs a restart, because it lets two rings be quorate at once, which
+            // changes when an agent may act for the site.
             ("two-node", self.two_node == new.two_node),
             ("ocf-root", self.ocf_root == new.ocf_root),
             ("fence-agents", self.fence_agent_dir == new.fence_agent_dir),
@@ -507,12 +515,12 @@ mod tests {
             "node = \"n1\"\nfolder = \"/f\"\ncontrol = \"/c\"\nkeys = [{key:?}]\n\
              [[nodes]]\nname = \"n1\"\nid = 1\naddresses = [\"127.0.0.1:5411\"]\n"
         );
-        let file: NodeSettings = toml::from_str(&text).unwrap();
+        let settings: NodeSettings = toml::from_str(&text).unwrap();
         set_permissions(dir.path(), Permissions::from_mode(0o755)).unwrap();
         write(&key, [7; 32]).unwrap();
         set_permissions(&key, Permissions::from_mode(0o644)).unwrap();
-        assert!(file.membership_settings().unwrap_err().to_string().contains("chmod 600"));
+        assert!(settings.membership_settings().unwrap_err().to_string().contains("chmod 600"));
         set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
-        file.membership_settings().unwrap();
+        settings.membership_settings().unwrap();
     }
 }

@@ -129,7 +129,8 @@ pub struct ArchivedVersion {
 ///
 /// Fails if a file cannot be read, or the CIB is malformed or does not match its digest.
 pub fn read_unlocked(dir: &Path) -> Result<Option<Document>, StoreError> {
-    // A writer can briefly cause a mismatch with the digest, but not three times in a row.
+    // A concurrent write can replace the files between the reads of the CIB and its digest. So a
+    // mismatch is reported only if it occurs three times in a row.
     let mut result = read_verified(dir, &[DIGEST_FILE, NEXT_DIGEST_FILE]);
     for _ in 0..2 {
         if !matches!(result, Err(StoreError::DigestMismatch { .. })) {
@@ -239,7 +240,8 @@ impl CibStore {
         self.write_synced_file(NEXT_DIGEST_FILE, &format!("{}\n", disk_digest(reparsed.root())))?;
         self.write_synced_file(NEW_CIB_FILE, &text)?;
         self.sync_dir()?;
-        // The fencing history is stored with the CIB, but does not make a new version.
+        // The old CIB is not archived if only the fencing history has changed, so that fencings do
+        // not push old configurations out of the archive.
         if stored.as_ref().is_some_and(|stored| !has_same_configuration(stored, &reparsed)) {
             self.archive_current()?;
         }
@@ -291,7 +293,8 @@ impl CibStore {
     fn archive_current(&self) -> Result<(), StoreError> {
         let number = self.archived_versions()?.first().map_or(0, |newest| newest.sequence) + 1;
         let name = format!("cib-{number}.raw");
-        // The digest goes first, because a version without one looks edited.
+        // The digest is linked first, so that a crash never leaves an archived CIB without one.
+        // Such a CIB would look edited by hand.
         for (from, to) in [(DIGEST_FILE, format!("{name}.sig")), (CIB_FILE, name)] {
             let to = self.dir.join(to);
             self.remove_path(&to)?;

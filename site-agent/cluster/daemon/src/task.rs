@@ -25,7 +25,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use tierce_cib::time::Moment;
 use tierce_coordinator::{ClockReading, Effect, Input, Node};
-use tierce_fencing::{BootInfo, Device, Fencer, Level, Members};
+use tierce_fencing::{BootInfo, Device, Fencer, FencingLevel, Members};
 use tierce_scheduler::history::StatusChange;
 use tierce_store::Completion;
 use tierce_sys::clock::boottime;
@@ -40,7 +40,7 @@ use crate::alerts::AlertDispatcher;
 use crate::arbitrator::ArbitratorClient;
 use crate::error::NodeRuntimeError;
 use crate::guard::GuardHandle;
-use crate::handle::{Ack, NodeCommand};
+use crate::handle::{AckSender, NodeCommand};
 use crate::journal::{JournalStore, WriteAck};
 use crate::limits::{AGENT_DEADLINE_UPDATE_INTERVAL, HEALTH_CHECK_INTERVAL, MAX_IDLE_SLEEP};
 use crate::locks::LockServerHandle;
@@ -51,12 +51,12 @@ use cib_writer::CibWriter;
 use dump::CrashDumpState;
 use health::HealthState;
 use in_flight::InFlightOperations;
-use outcome::TaskOutcome;
+use outcome::BackgroundTaskOutcome;
 use shutdown::ShutdownState;
-use strays::StraySearch;
+use strays::StrayResourceSearch;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct RecurringKey {
+struct RecurringOperationKey {
     rsc: String,
     task: String,
     interval_ms: u64,
@@ -66,7 +66,7 @@ struct RecurringKey {
 struct ConfiguredFencer {
     fencer: Fencer,
     devices: Vec<Device>,
-    levels: Vec<Level>,
+    levels: Vec<FencingLevel>,
 }
 
 struct AgentConnection {
@@ -77,7 +77,7 @@ struct AgentConnection {
 
 struct NodeTask {
     node: Node,
-    journal_disk: JournalStore,
+    journal_store: JournalStore,
     agent: Option<AgentConnection>,
     guard: Option<GuardHandle>,
     kernel_leases: tierce_guard_client::KernelLeases,
@@ -86,28 +86,28 @@ struct NodeTask {
     /// The longest time that the local agent may stay active without an extension from this node.
     agent_lease_bound: Duration,
     membership: Arc<Membership>,
-    lock_lender: LockServerHandle,
+    lock_server: LockServerHandle,
     cib_writer: CibWriter,
-    resource_agents: ActionExecutor,
+    action_executor: ActionExecutor,
     reconciler: tierce_reconciler::Reconciler,
-    /// The reconciler has not received the current configuration yet.
-    units_stale: bool,
+    /// Set when the CIB has changed, until the reconciler gets the new list of units to manage.
+    reconciler_units_stale: bool,
     fencer: Option<ConfiguredFencer>,
     /// The CIB has changed since the fence devices were last read from it.
     fence_devices_stale: bool,
     /// This node monitors these devices, but any node may use them.
     started_fence_devices: BTreeSet<String>,
-    background_tasks: JoinSet<TaskOutcome>,
-    recurring_tasks: BTreeMap<RecurringKey, AbortHandle>,
+    background_tasks: JoinSet<BackgroundTaskOutcome>,
+    recurring_tasks: BTreeMap<RecurringOperationKey, AbortHandle>,
     in_flight: InFlightOperations,
-    running: RunningResources,
-    stray_search: StraySearch,
+    running_resources: RunningResources,
+    stray_search: StrayResourceSearch,
     /// Maps the transport's tag of each undelivered message to the tag that `node` assigned.
     submission_tags: BTreeMap<u64, u64>,
-    /// Reply channels, by request id.
-    pending_requests: BTreeMap<u64, Ack>,
+    /// The reply channels of the requests that `node` has not answered yet, by request id.
+    pending_requests: BTreeMap<u64, AckSender>,
     last_request_id: u64,
-    view: Option<tierce_ring::View>,
+    ring_view: Option<tierce_ring::View>,
     alarms: Vec<String>,
     alerts: AlertDispatcher,
     fencing_counts: FencingCounts,
@@ -122,13 +122,15 @@ struct NodeTask {
     /// The boot id, watchdog timeout and crash-kernel key on which other nodes rely to fence this
     /// one.
     boot: BootInfo,
-    /// Per-node state, shared with the fencer.
+    /// What the fencer needs to know about each node, such as its boot and whether it is in the
+    /// ring. The fencer shares this state.
     members: Members,
     sbd_watchers: tierce_fencing::sbd::DiskWatchers,
 }
 
 fn read_clock() -> ClockReading {
-    // `CLOCK_BOOTTIME` advances during suspend, which is necessary because leases keep expiring.
+    // `CLOCK_BOOTTIME` is used because it also advances during a suspend, in which leases keep
+    // running out.
     let monotonic = boottime();
     let now = Timestamp::now().as_second();
     let moment = Moment::from_epoch(now, 0).expect("the system time is a valid date");
@@ -167,7 +169,9 @@ impl NodeTask {
                     ),
                 },
                 Some(outcome) = self.background_tasks.join_next() => match outcome {
-                    Ok(TaskOutcome::AgentExited { connection_id }) => self.handle_agent_exited(connection_id).await,
+                    Ok(BackgroundTaskOutcome::AgentExited { connection_id }) => {
+                        self.handle_agent_exited(connection_id).await;
+                    }
                     Ok(outcome) => self.handle_task_outcome(outcome),
                     Err(_) => {} // the task was aborted
                 },
@@ -175,25 +179,39 @@ impl NodeTask {
                     Some(NodeCommand::GetMembership(reply)) => {
                         // Awaiting here is safe, because the membership thread never blocks.
                         if let Ok(status) = self.membership.status().await {
-                            let _ = reply.send(
-                                MembershipView::new(&self.settings.node, &self.settings.nodes, &status),
-                            );
+                            let _ = reply.send(MembershipView::new(
+                                &self.settings.node,
+                                &self.settings.nodes,
+                                &status,
+                            ));
                         }
                     }
-                    Some(NodeCommand::AgentConnected(reply, connection_id)) => self.handle_agent_connected(reply, connection_id).await,
-                    Some(NodeCommand::ReloadSettings(file, reply)) => drop(reply.send(self.reload_settings(*file).await)),
-                    Some(request) => self.request(request),
+                    Some(NodeCommand::AgentConnected(sender, id_reply)) => {
+                        self.handle_agent_connected(sender, id_reply).await;
+                    }
+                    Some(NodeCommand::ReloadSettings(settings, reply)) => {
+                        drop(reply.send(self.reload_settings(*settings).await));
+                    }
+                    Some(request) => self.handle_command(request),
                     None => return self.membership.leave().await,
                 },
                 Some(write) = journal_writes.recv() => self.handle_journal_written(&write),
-                Some(result) = self.cib_writer.wait_for_write() => self.handle_cib_written(result).await,
+                Some(result) = self.cib_writer.wait_for_write() => {
+                    self.handle_cib_written(result).await;
+                }
                 repairs = self.reconciler.wait_for_repairs() => for repair in repairs {
                     self.record_alarm(repair.to_string());
                     self.record_repair(repair);
                 },
-                verdict = self.arbitrator.next_verdict() => drop(self.membership.send_input(verdict).await),
-                _ = agent_timer.tick(), if self.node.is_local_agent_active() => self.extend_agent_lease().await,
-                _ = quorum_timer.tick(), if self.settings.guard.sbd_disks.is_some() => self.report_quorum_to_guard().await,
+                verdict = self.arbitrator.next_verdict() => {
+                    drop(self.membership.send_input(verdict).await);
+                }
+                _ = agent_timer.tick(), if self.node.is_local_agent_active() => {
+                    self.extend_agent_lease().await;
+                }
+                _ = quorum_timer.tick(), if self.settings.guard.sbd_disks.is_some() => {
+                    self.report_quorum_to_guard().await;
+                }
                 _ = health_timer.tick() => {
                     self.publish_reset_requests();
                     self.read_boot_attributes();
@@ -237,7 +255,7 @@ impl NodeTask {
                     view.members.iter().map(|m| m.node.0).collect(),
                     &self.settings.nodes,
                 );
-                self.view = Some(view.clone());
+                self.ring_view = Some(view.clone());
                 Input::ViewChanged(view)
             }
             Event::Refused { tag, reason } => match self.submission_tags.remove(&tag) {
@@ -253,7 +271,7 @@ impl NodeTask {
         &mut self,
         new_settings: NodeSettings,
     ) -> Result<(), NodeRuntimeError> {
-        let ring = self.view.iter().flat_map(|view| &view.members).map(|member| member.node);
+        let ring = self.ring_view.iter().flat_map(|view| &view.members).map(|member| member.node);
         self.settings.check_reload(&new_settings, &ring.collect::<Vec<_>>())?;
         let settings = new_settings.membership_settings()?;
         let votes = settings.ring.vote_rules.clone();
@@ -265,7 +283,7 @@ impl NodeTask {
     }
 
     /// Allocates a request id. If `reply` is given, it receives the response with that id.
-    fn register_request(&mut self, reply: Option<Ack>) -> u64 {
+    fn register_request(&mut self, reply: Option<AckSender>) -> u64 {
         self.last_request_id += 1;
         if let Some(reply) = reply {
             self.pending_requests.insert(self.last_request_id, reply);
@@ -274,7 +292,7 @@ impl NodeTask {
     }
 
     /// Submits the changes without waiting for a response.
-    fn submit_status(&mut self, changes: Vec<StatusChange>) {
+    fn submit_status_changes(&mut self, changes: Vec<StatusChange>) {
         let request_id = self.register_request(None);
         self.node.step(read_clock(), Input::UpdateStatus { request_id, changes });
     }
@@ -288,7 +306,7 @@ impl NodeTask {
                 self.flush_cib().await;
             }
         }
-        self.lock_lender
+        self.lock_server
             .update_timing(self.node.held_leases(), self.settings.ring_timing().token_timeout);
         self.sync_guard();
         self.alerts.report_attribute_changes(self.node.cib());
@@ -305,9 +323,9 @@ impl NodeTask {
             Effect::SetCard(card) => {
                 let _ = self.membership.send_input(tierce_ring::Input::SetAppState(card)).await;
             }
-            Effect::Execute { call, command: order } => self.execute_command(call, order),
+            Effect::Execute { call, command } => self.execute_command(call, command),
             Effect::Fence { call, node, action, reason } => {
-                self.start_fencing(call, node, &action, reason)
+                self.start_fencing(call, node, &action, reason);
             }
             Effect::PersistCib => self.handle_cib_change(),
             Effect::Respond { request_id: id, result } => {
@@ -320,12 +338,12 @@ impl NodeTask {
             Effect::ActivateAgent(journal) => self.activate_agent(journal),
             Effect::StopAgent(reason) => self.stop_agent(&reason),
             Effect::PersistJournal(head, write) => {
-                if let Err(reason) = self.journal_disk.submit_write(head, write) {
+                if let Err(reason) = self.journal_store.submit_write(head, write) {
                     self.handle_journal_error(&reason);
                 }
             }
             Effect::JournalReplicated { write_id: write, last_record: last } => {
-                self.journal_disk.defer_ack(WriteAck { write_id: write, last_record: last });
+                self.journal_store.defer_ack(WriteAck { write_id: write, last_record: last });
                 self.acknowledge_journal_writes();
             }
             Effect::CancelOperations => self.cancel_operations(),
@@ -351,8 +369,8 @@ impl NodeTask {
         self.cancel_confirmed_fencings();
         self.alerts.handle_cib_change(self.node.cib());
         self.fence_devices_stale = true;
-        self.running.ticket_requirements = None;
-        self.units_stale = true;
+        self.running_resources.ticket_requirements = None;
+        self.reconciler_units_stale = true;
         self.stray_search.schedule_now();
         self.schedule_cib_write();
     }

@@ -4,8 +4,9 @@
 //! the resource, and the guard's `stop-ticket` verifies that. The command waits a limited time for
 //! the action in progress, and then stops whatever still runs.
 //!
-//! A resource agent can hang for ever if another process stops its resource, for example while it
-//! waits for a stopped database to follow another. So the node ends its own action in that case.
+//! If the guard stops a resource during one of the node's actions, the node abandons that action.
+//! The resource agent could otherwise hang, for example while it waits for the stopped database to
+//! begin replicating.
 
 use std::fs;
 use std::path::Path;
@@ -47,7 +48,8 @@ async fn lock_resource(runtime_dir: &Path, rsc: &str, timeout: Duration) -> Opti
     lock_with_timeout(&lock_dir.join(rsc), timeout).await
 }
 
-/// The guard's stop command holds this lock until it has probed the resource.
+/// Takes the lock that the guard's stop command holds from before it stops `rsc` until it has
+/// verified the stop. The node takes it to wait for that result.
 async fn lock_emergency_stop(
     runtime_dir: &Path,
     rsc: &str,
@@ -71,25 +73,27 @@ pub(crate) async fn run_operation(
     let timeout = Duration::from_millis(operation.timeout);
     let lock =
         if is_guarded { lock_resource(runtime_dir, &record.rsc, timeout).await } else { None };
-    // Check after the wait: a later stop has either run already or is waiting for this one.
+    // Cancellation is checked only now, after waiting for the lock, because a stop may have
+    // overtaken this operation meanwhile. A stop that comes later waits for the lock.
     if is_cancelled() {
         return None;
     }
     if !is_guarded {
         return Some(actions::run_operation(agents, operation).await);
     }
-    let ending = run_until_guard_stops(agents, operation).await;
+    let result = run_until_guard_stops(agents, operation).await;
     drop(lock);
-    // The guard's stop command kills a slow stop of the node, and repeats it. Only the result of
-    // that attempt counts, because a failed stop gets the node fenced.
-    if record.task == Task::Stop && !operation.succeeded(&ending) {
-        let elapsed = Duration::from_millis(ending.duration_ms);
+    // The stop may have failed only because the guard's stop command killed it as too slow, in
+    // order to repeat it. So wait for that second attempt, and report success if it worked. A
+    // failed stop would get the node fenced.
+    if record.task == Task::Stop && !operation.succeeded(&result) {
+        let elapsed = Duration::from_millis(result.duration_ms);
         drop(lock_emergency_stop(runtime_dir, &record.rsc, timeout.saturating_sub(elapsed)).await);
         if !agents.executor.records().is_under_ticket(&record.rsc) {
-            return Some(actions::build_result(0, None, String::new(), elapsed));
+            return Some(actions::build_operation_result(0, None, String::new(), elapsed));
         }
     }
-    Some(ending)
+    Some(result)
 }
 
 async fn run_until_guard_stops(agents: &ActionExecutor, operation: &Operation) -> OperationResult {
@@ -103,10 +107,11 @@ async fn run_until_guard_stops(agents: &ActionExecutor, operation: &Operation) -
         biased;
         () = record_removed => {
             let reason = "stopped by the node's guard: the ticket's lease expired";
-            let ending = actions::build_result(7, None, reason.to_owned(), Duration::ZERO);
-            OperationResult { exempt_from_fail_count: true, ..ending }
+            let result =
+                actions::build_operation_result(7, None, reason.to_owned(), Duration::ZERO);
+            OperationResult { exempt_from_fail_count: true, ..result }
         }
-        ending = actions::run_operation(agents, operation) => ending,
+        result = actions::run_operation(agents, operation) => result,
     }
 }
 

@@ -14,8 +14,8 @@ use tierce_transport::link::{PathHealth, PathStatus};
 
 use crate::settings::NodeEntry;
 
-/// Marks an entry in the fencing list that is not a fencing. It says that the node has run again
-/// since the fencing at that time.
+/// An entry of the CIB's fencing list with this attribute is a marker rather than a fencing. It
+/// says that the named node has rejoined since the fencing with the same `ended-at`.
 const REJOINED_ATTRIBUTE: &str = "rejoined";
 
 /// The site's membership as one node sees it.
@@ -117,7 +117,8 @@ pub struct FencingView {
     /// The fencing failed because a device reported that the node still has power.
     #[serde(rename = "powered")]
     pub still_powered: bool,
-    /// The proof is a kernel crash. The node then keeps its power until its dump is complete.
+    /// True if the node is proven dead by a kernel crash rather than a power cut. It then keeps its
+    /// power until its dump is complete.
     pub crashed: bool,
     /// A message with the requested action, the verdict and its proof.
     pub result: String,
@@ -260,7 +261,7 @@ impl FencingView {
 
     /// Builds the status change that adds this entry to the history. `call` links it to the entry
     /// that marked the start of the fencing.
-    pub(crate) fn to_change(&self, call: Option<u64>) -> StatusChange {
+    pub(crate) fn to_status_change(&self, call: Option<u64>) -> StatusChange {
         let call = call.map(|call| ("call", call.to_string()));
         let attributes = [
             ("node", self.target.clone()),
@@ -383,7 +384,7 @@ impl MembershipView {
 
 impl PathView {
     fn from_status(path: &PathStatus) -> Self {
-        let condition = match path.condition {
+        let condition = match path.health {
             PathHealth::Up => PathCondition::Up,
             PathHealth::Late => PathCondition::Late,
             PathHealth::ReceiveOnly => PathCondition::ReceiveOnly,
@@ -401,7 +402,7 @@ impl PathView {
 /// Covers only the fencings that this node executed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FencingCounts {
-    /// A device has proved that the machine has stopped.
+    /// The number of fencings that ended with proof that the machine had stopped.
     pub proved: u64,
     pub failed: u64,
 }
@@ -436,7 +437,7 @@ mod tests {
             FencingView { result: "begun".to_owned(), is_proven_dead: false, ..fencing.clone() };
         history::apply_status_changes(
             &mut cib,
-            &[begun.to_change(Some(7)), fencing.to_change(Some(7))],
+            &[begun.to_status_change(Some(7)), fencing.to_status_change(Some(7))],
         );
         let copy = Document::parse(cib.to_xml()).unwrap();
         assert_eq!(FencingView::read_history(&copy), std::slice::from_ref(&fencing));
@@ -448,11 +449,11 @@ mod tests {
             (None, 1)
         );
         let later = FencingView { ended_at: fencing.ended_at + 60, ..fencing.clone() };
-        history::apply_status_changes(&mut cib, &[later.to_change(None)]);
+        history::apply_status_changes(&mut cib, &[later.to_status_change(None)]);
         assert_eq!(FencingView::latest_in_effect(&cib, "n2"), Some(later));
 
         for _ in 0..100 {
-            history::apply_status_changes(&mut cib, &[fencing.to_change(None)]);
+            history::apply_status_changes(&mut cib, &[fencing.to_status_change(None)]);
         }
         assert_eq!(FencingView::read_history(&cib).len(), 64, "the history is bounded");
     }

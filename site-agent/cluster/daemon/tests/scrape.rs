@@ -16,8 +16,8 @@ use tierce_tests::wait::Wait;
 const DUMMY_AGENT: &str = "/usr/lib/ocf/resource.d/heartbeat/Dummy";
 const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The service must be banned from n2, because both nodes share this machine and thus the state
-/// file.
+/// The Dummy resource of the test. `BAN_N2_XML` keeps n2 from probing it, because both nodes share
+/// this machine and would see the same state file.
 const SERVICE_XML: &str = r#"<primitive id="web" class="ocf" provider="heartbeat" type="Dummy">
 <instance_attributes id="web-p"><nvpair id="web-state" name="state" value="STATE"/>
 </instance_attributes>
@@ -67,7 +67,7 @@ impl NodeProcess {
         Self { settings_path: file, log_path: log, child }
     }
 
-    fn request(&self, args: &[&str]) -> Option<String> {
+    fn call_node_cli(&self, args: &[&str]) -> Option<String> {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tierce-site-node"));
         let out = command.arg("ask").arg(&self.settings_path).args(args).output().unwrap();
         out.status.success().then(|| String::from_utf8(out.stdout).unwrap())
@@ -82,8 +82,8 @@ impl NodeProcess {
     }
 
     /// Appends each XML fragment to the named section of the configuration.
-    fn configure(&self, dir: &Path, parts: &[(&str, &str)]) {
-        let old = Document::parse(self.request(&["cib"]).unwrap()).unwrap();
+    fn append_to_cib(&self, dir: &Path, parts: &[(&str, &str)]) {
+        let old = Document::parse(self.call_node_cli(&["cib"]).unwrap()).unwrap();
         let mut new = old.clone();
         for (section, text) in parts {
             let part = Document::parse(*text).unwrap();
@@ -97,7 +97,7 @@ impl NodeProcess {
             .write_to(&mut new);
         let file = dir.join("patch");
         std::fs::write(&file, tierce_cib::patch::diff(&old, &new).unwrap().to_xml()).unwrap();
-        self.request(&["patch", &file.display().to_string()]).unwrap();
+        self.call_node_cli(&["patch", &file.display().to_string()]).unwrap();
     }
 }
 
@@ -125,11 +125,12 @@ fn metrics_use_ha_cluster_exporter_names() {
     let [first, _second] =
         [1, 2].map(|n| NodeProcess::start(dir.path(), n, ports, &addresses[n - 1]));
     first.wait_until("the ring", || {
-        let state: serde_json::Value = serde_json::from_str(&first.request(&["state"])?).unwrap();
+        let state: serde_json::Value =
+            serde_json::from_str(&first.call_node_cli(&["state"])?).unwrap();
         (state["members"].as_array()?.len() == 2).then_some(())
     });
     let service = SERVICE_XML.replace("STATE", &dir.path().join("web").display().to_string());
-    first.configure(
+    first.append_to_cib(
         dir.path(),
         &[("crm_config", NO_FENCING_XML), ("resources", &service), ("constraints", BAN_N2_XML)],
     );

@@ -5,8 +5,8 @@
 //! All nodes compute this from the same reports, so one missing path excludes only one node.
 //!
 //! Sets are ranked by these criteria, in order: quorate, larger, more members from the same
-//! previous ring, lower node numbers. The search is exact. A set of up to 32 nodes fits into 32
-//! bits.
+//! previous ring, lower node ids. The search is exhaustive, up to `MAX_CLIQUE_SEARCH_STEPS`. It
+//! represents each set as a 32-bit mask, because a site has at most 32 nodes.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use crate::ids::{NodeId, NodeSet, RingId};
 use crate::limits::{MAX_CLIQUE_SEARCH_STEPS, MAX_NODES};
 use crate::wire::NodeReport;
 
-/// Returns just `local_id` if that node has no report or has left.
+/// Returns the clique that contains `local_id`. If that node has no report or has left, it is the
+/// only member.
 pub(crate) fn local_clique(reports: &BTreeMap<NodeId, NodeReport>, local_id: NodeId) -> NodeSet {
     let graph = ConnectivityGraph::new(reports);
     let Some(index) = graph.nodes.iter().position(|r| r.node == local_id) else {
@@ -196,7 +197,8 @@ mod tests {
 
     #[test]
     fn worst_case_graph_of_32_nodes_yields_maximum_clique() {
-        // Triples without internal paths give more than 3^10 maximal cliques.
+        // Group the nodes in threes, and cut all paths within each group. Any choice of one node
+        // per group is then a maximal clique, which gives more than 3^10 of them.
         let cuts: Vec<_> = (1..=32u32)
             .flat_map(|a| (a + 1..=32).map(move |b| (a, b)))
             .filter(|(a, b)| (a - 1) / 3 == (b - 1) / 3)
@@ -209,10 +211,13 @@ mod tests {
         fn best_clique_matches_brute_force(
             cuts in proptest::collection::vec((1..=7u32, 1..=7u32), 0..14)
         ) {
-            let reports = build_reports(7, &cuts.into_iter().filter(|(a, b)| a != b).collect::<Vec<_>>(), &[]);
+            let cuts: Vec<_> = cuts.into_iter().filter(|(a, b)| a != b).collect();
+            let reports = build_reports(7, &cuts, &[]);
             let graph = ConnectivityGraph::new(&reports);
-            let whole = |mask: &u32| set_bit_indices(*mask).all(|i| mask & !(1 << i) & !graph.adjacency[i] == 0);
-            let best = (1..1u32 << 7).filter(whole).max_by_key(|s| graph.rank(*s));
+            let is_clique = |mask: &u32| {
+                set_bit_indices(*mask).all(|i| mask & !(1 << i) & !graph.adjacency[i] == 0)
+            };
+            let best = (1..1u32 << 7).filter(is_clique).max_by_key(|s| graph.rank(*s));
             prop_assert_eq!(Some(graph.best_clique(graph.full_mask())), best);
         }
     }

@@ -12,7 +12,8 @@ use crate::limits::MAX_LOCAL_GROUP_MEMBERS;
 #[derive(Debug, Default)]
 pub(crate) struct ProcessGroups {
     members: BTreeMap<GroupName, BTreeSet<GroupMember>>,
-    /// Includes the joins and leaves that the ring has not delivered yet.
+    /// This node's processes in each group. Unlike `members`, it already reflects the joins and
+    /// leaves that the ring has not delivered yet.
     local_members: BTreeMap<GroupName, BTreeSet<u32>>,
 }
 

@@ -1,11 +1,11 @@
-//! Ids of nodes and rings, and time.
+//! The ring's basic value types: node ids, ring ids, and instants of the driver's clock.
 
 use core::fmt;
 use core::ops::Add;
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-/// Assigned in the site's configuration.
+/// A node's number, as assigned in the site's configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u32);
 
@@ -20,7 +20,7 @@ pub type NodeSet = BTreeSet<NodeId>;
 /// Identifies one configuration of the ring. Never reused: `seq` only grows, even across restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RingId {
-    /// Larger than that of every ring which a member was in before.
+    /// Greater than the sequence number of every earlier ring of any member.
     pub seq: u64,
     /// The member with the lowest node id, which formed the ring.
     pub representative: NodeId,

@@ -1,4 +1,5 @@
-//! The inputs and effects of the ring.
+//! The interface of the `Ring` state machine: the inputs that its driver feeds in, the effects that
+//! the driver must execute, and status reports.
 
 use core::fmt;
 use core::time::Duration;
@@ -13,8 +14,8 @@ use crate::settings::{Settings, SettingsError};
 
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The deadline of `poll_deadline` has come, or may have. Drain the sockets first, so that a
-    /// token in a queue does not count as lost.
+    /// Fires the timers that are due (see `Ring::poll_deadline`); an early tick is harmless. Drain
+    /// the sockets first, so that a token waiting in a socket buffer does not count as lost.
     Tick,
     /// A complete, authenticated packet. The ring tolerates loss, duplication and reordering.
     Received {
@@ -22,10 +23,12 @@ pub enum Input {
         /// The bytes of the sender's `Effect::Send`.
         bytes: Bytes,
     },
-    /// Whether packets pass between this node and another in both directions. The links report
-    /// every change. At the start, no node is reachable. They may report quickly: a silent node
-    /// that holds up the token is not given up before the token timeout. When it resumes, its links
-    /// have a third of that time to report it.
+    /// Reports whether packets pass between this node and `node` in both directions. Initially no
+    /// node is reachable, and the transport must report every change.
+    ///
+    /// The transport may report a failure quickly, because a paused member is still excluded only
+    /// after the token timeout. If that member resumes earlier, the transport has a third of the
+    /// token timeout to report it as reachable again.
     Reachability {
         node: NodeId,
         is_reachable: bool,
@@ -60,12 +63,12 @@ pub enum Input {
         /// On this node's clock, counted from before the request to the arbitrator was sent.
         expires_at: Time,
     },
-    /// The application's state that this node shares with the others: a version and digest of the
-    /// CIB. They get it with every [`View`]. At most 1,024 bytes.
+    /// Sets opaque application data, such as the CIB's version, of at most 1,024 bytes. When the
+    /// next ring forms, all members receive it in their [`View`].
     SetAppState(Bytes),
-    /// The configuration was reloaded. Add and remove nodes one at a time. With a tie breaker or an
-    /// arbitrator, do it only while every node is either present or off. Otherwise two sides that
-    /// count different totals need not share a node.
+    /// Applies reloaded settings. Add or remove only one node at a time. With a tie breaker or an
+    /// arbitrator, do so only while every node is either in the ring or off. Otherwise two
+    /// partitions could expect different vote totals, and both be quorate.
     Reconfigure(Settings),
     /// An operator says that the nodes missing since the start are off (`wait_for_all`).
     StopWaitingForAll,
@@ -128,8 +131,8 @@ pub struct Delivery {
     pub group: Option<GroupName>,
     pub payload: Bytes,
     pub guarantee: Guarantee,
-    /// The ring broke before this could be delivered. `Safe` then means only that the nodes in
-    /// [`View::transitional_members`] have it, not all members of the old ring.
+    /// True if the message is delivered after its ring broke. `Safe` then guarantees only that the
+    /// nodes in [`View::transitional_members`] have it, not all members of the old ring.
     pub transitional: bool,
     /// The submission's tag, if this node is the sender.
     pub local_tag: Option<u64>,
@@ -194,7 +197,8 @@ pub enum QuorumReason {
     WaitingForAll,
     /// Not quorate, but the arbitrator's vote would suffice. The driver should request it.
     NeedsArbitrator,
-    /// Not quorate yet: some members' votes are bound to a ring that others may still be in.
+    /// Not quorate yet: some members' votes do not count until absent nodes' quorum leases on an
+    /// earlier ring have ended.
     VotesBound,
     /// Not quorate any more: no ring was formed in time.
     NoRing,
@@ -312,12 +316,12 @@ pub enum Alarm {
 impl fmt::Display for Alarm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::MalformedPacket { from, reason: why } => {
-                write!(f, "invalid packet from node {from}: {why}")
+            Self::MalformedPacket { from, reason } => {
+                write!(f, "invalid packet from node {from}: {reason}")
             }
             Self::Paused(time) => write!(f, "this process was paused for {} ms", time.as_millis()),
-            Self::FormationFailed { attempts, reason: why } => {
-                write!(f, "cannot form a membership after {attempts} attempts: {why}")
+            Self::FormationFailed { attempts, reason } => {
+                write!(f, "cannot form a membership after {attempts} attempts: {reason}")
             }
             Self::SettingsRejected(error) => {
                 write!(f, "keeping the previous ring settings: {error}")
@@ -352,7 +356,8 @@ pub struct Status {
     pub quorate_until: Option<Time>,
     /// For each node, the peers that it last reported as reachable.
     pub connectivity: BTreeMap<NodeId, NodeSet>,
-    /// Per member. Empty unless the ring is operational.
+    /// For each member, the number of frames that it has not acknowledged yet. Empty unless the
+    /// ring is operational.
     pub unacked_frames: BTreeMap<NodeId, u64>,
     pub queued_messages: usize,
     pub counters: Counters,

@@ -1,14 +1,14 @@
 //! Membership and ordered messages among a site's nodes: the protocol, without I/O.
 //!
-//! [`Ring`] is one node. Inputs go in with the time, effects come out in order:
+//! [`Ring`] is the state machine of one node. Its driver repeats these steps:
 //!
 //! ```text
-//! read the sockets empty: step(now, Received) for each packet
+//! drain the sockets: step(now, Received) for each packet
 //! step(now, Tick) when poll_deadline() has come
 //! carry out poll_effect() until there is none; sleep until poll_deadline() or a packet
 //! ```
 //!
-//! It reads no clock, has no randomness, and never waits for a disk while the ring turns.
+//! `Ring` reads no clock and uses no randomness, and the token never waits for a disk write.
 #![forbid(unsafe_code)]
 
 mod clique;

@@ -1,4 +1,4 @@
-//! Messages that wait for the token.
+//! Queues outgoing messages until the token arrives, because only the token's holder may send.
 
 use std::collections::VecDeque;
 
@@ -67,7 +67,8 @@ impl Outbox {
         Some(frame)
     }
 
-    /// Called when the ring breaks, because a message cannot span two rings.
+    /// Rewinds a partly sent message, so that it is sent again from its start. Called when the ring
+    /// breaks, because the fragments of a message cannot span two rings.
     pub(crate) fn restart_partial_message(&mut self) {
         if let Some(OutboxEntry::Message { sent_bytes, .. }) = self.queue.front_mut() {
             self.unsent_bytes += *sent_bytes;

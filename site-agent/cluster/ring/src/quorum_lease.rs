@@ -11,17 +11,19 @@
 //!   counts in a ring without some of them only after that time, or after they have given up their
 //!   lease.
 //!
-//! By the rules of votes, two quorate rings share a member. Its vote counts in the second ring only
-//! when no node outside that ring still has a lease on the first. This relies on the rates of the
-//! clocks, not on their values. `two_node`, `last_man_standing` and lists of tie breakers give up
-//! this guarantee, so they are for sites with fencing.
+//! Two quorate rings always share a member, because both need a majority. That member's vote counts
+//! in the second ring only when no node outside that ring still has a lease on the first. This
+//! requires clocks that run at similar rates, but not synchronized ones. `two_node`,
+//! `last_man_standing` and lists of tie breakers give up this guarantee, so they are for sites with
+//! fencing.
 //!
 //! A node may lend its lease (`Ring::lend_lease`) to a process that would not learn of its end in
 //! time. The node then cannot give the lease up before the lent time is over.
 //!
-//! While the next ring is forming, the lease on the previous one continues, if the members of the
-//! new ring would be quorate by themselves. The same argument applies, because the token of a
-//! forming ring also binds votes. So a change that leaves a majority in place is a single event.
+//! While the next ring is forming, the lease on the previous one continues, provided that the
+//! members of the new ring would be quorate by themselves. That is safe because the token of a
+//! forming ring also binds votes. So if a majority remains, the application sees one new view and
+//! no loss of quorum in between.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +47,8 @@ struct VoteBinding {
 }
 
 impl QuorumLease {
-    /// A restarted node has forgotten its bindings, so its vote starts out bound to all `nodes`.
+    /// A restarted node has forgotten its bindings, so its vote starts out bound to all `nodes`. On
+    /// the very first start (`persisted_seq` is zero), the vote is free.
     pub(crate) fn new(nodes: &NodeSet, persisted_seq: u64, now: Time, timing: Timing) -> Self {
         let binding =
             VoteBinding { ring_seq: persisted_seq, expires_at: now + timing.vote_binding() };

@@ -10,7 +10,8 @@ use crate::wire::Frame;
 
 #[derive(Debug, Default)]
 pub(crate) struct RetransmitBuffer {
-    /// Frames up to this number were dropped, because they are both stable and processed.
+    /// Frames up to this number were dropped, because every member has them and this node has
+    /// processed them.
     discarded_up_to: u64,
     frames: VecDeque<Option<Frame>>,
     /// All frames up to this number were received (Totem's `aru`).
@@ -62,7 +63,7 @@ impl RetransmitBuffer {
         }
     }
 
-    /// The range includes `up_to`.
+    /// Yields the numbers of the frames not received yet, up to and including `up_to`.
     pub(crate) fn missing_seqs(&self, up_to: u64) -> impl Iterator<Item = u64> {
         (self.received_up_to + 1..=up_to).filter(|s| self.get(*s).is_none())
     }

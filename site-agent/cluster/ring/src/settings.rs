@@ -5,8 +5,9 @@ use core::time::Duration;
 use crate::ids::{NodeId, NodeSet};
 use crate::limits::{MAX_NODES, MAX_PACKET_BYTES, MAX_VOTES_PER_NODE, MIN_DATAGRAM_BYTES};
 
-/// A node's settings. They may change while the ring runs ([`crate::Input::Reconfigure`]). All
-/// nodes should have the same. A difference is reported, but has no other effect.
+/// A node's settings. They may change while the ring runs ([`crate::Input::Reconfigure`]). Apart
+/// from `local_id`, they should be equal on all nodes. Nodes that expect different vote totals
+/// raise an alarm, but still form a ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// Must not change while the ring runs.
@@ -84,7 +85,8 @@ impl Settings {
     }
 }
 
-/// After a rejected reconfiguration, the previous settings stay in effect.
+/// The reason why settings are invalid. If a reconfiguration is rejected, the previous settings
+/// stay in effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
     #[error("the local node {0} is not in the list of nodes; add it")]
@@ -115,9 +117,9 @@ pub enum SettingsError {
 /// The ring's timeouts, all derived from the token timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// After this long without the token, a node treats the ring as broken. A node may pause for
-    /// nine tenths of it without any effect. After a node dies, a new quorate view takes at most
-    /// 1.5 times as long.
+    /// A node treats the ring as broken after about this long without the token. A member may pause
+    /// for 90 % of this time without being excluded. After a node dies, the others have a new
+    /// quorate view within 1.5 times this timeout.
     pub token_timeout: Duration,
 }
 
@@ -135,20 +137,21 @@ impl Timing {
     /// With a longer timeout, failure detection would be too slow to be useful.
     pub const MAX_TOKEN_TIMEOUT: Duration = Duration::from_mins(1);
 
-    /// How long the representative holds the token of an idle ring. An idle node wakes once in this
-    /// time, which is most of its cost.
+    /// How long the representative holds the token of an idle ring. Each node wakes once per
+    /// rotation, so this determines most of an idle node's CPU use.
     pub fn token_hold_time(self) -> Duration {
         self.token_timeout * 3 / 20
     }
-    /// How long after passing the token on a node treats it as lost. This allows for the token
-    /// having been held before another node paused.
+    /// How long a node waits for the token to return before it treats the token as lost. This
+    /// exceeds `token_timeout`, because in one rotation the representative may hold the token and
+    /// another member may pause.
     pub fn token_loss_timeout(self) -> Duration {
         self.token_timeout + self.token_hold_time() / 2
     }
     pub fn token_resend_interval(self) -> Duration {
         self.token_timeout / 30
     }
-    /// How long a forming ring waits for a node that is reachable but silent.
+    /// How long a gathering node waits for a node that is reachable but silent.
     pub fn consensus_timeout(self) -> Duration {
         self.token_timeout / 5
     }
@@ -175,12 +178,13 @@ impl Timing {
 /// The quorum options of corosync's votequorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VoteRules {
-    /// The total for the site. `None` means the sum of the configured votes.
+    /// The total number of votes in the site. `None` means the sum of the configured votes.
     pub expected_votes: Option<u32>,
-    /// One of two nodes is enough. Both continue after a split, so this needs fencing. Implies
-    /// `wait_for_all`.
+    /// One of two nodes is enough for quorum. Both stay quorate after a split, so this needs
+    /// fencing. Implies `wait_for_all`.
     pub two_node: bool,
-    /// After a start, or after quorum was lost, not quorate before all votes have been seen.
+    /// After a start or a loss of quorum, a node does not become quorate until all nodes have been
+    /// present.
     pub wait_for_all: bool,
     /// Once a quorate ring has lasted this long, its votes become the expected votes. This needs
     /// fencing, because the absent nodes may form a ring of their own.

@@ -48,7 +48,8 @@ pub(crate) fn evaluate_quorum(context: &QuorumContext<'_>, members: &[Voter]) ->
         tie_breaker_node(context)
             .filter(|node| votes > 0 && votes * 2 == expected && is_present(node))
     };
-    // A node that has seen all nodes does not wait, and one such member is enough.
+    // `wait_for_all` blocks quorum only while nodes are missing and no member has seen all of them
+    // yet.
     if rules.waits_for_all()
         && present + rules.arbitrator_votes < expected
         && members.iter().all(|m| m.is_waiting_for_all)
@@ -77,8 +78,9 @@ pub(crate) fn evaluate_quorum(context: &QuorumContext<'_>, members: &[Voter]) ->
     }
 }
 
-/// The node that breaks a tie. With a list, it is the first that was in the last quorate ring. A
-/// side without that node must assume that it continues elsewhere.
+/// Returns the node whose partition wins a tie. With a list, that is the first listed node that was
+/// in the last quorate ring. It need not be in this ring, because it may still be running in the
+/// other partition.
 fn tie_breaker_node(context: &QuorumContext<'_>) -> Option<NodeId> {
     match context.rules.tie_breaker.as_ref()? {
         TieBreaker::LowestId => context.configured_nodes.first().copied(),

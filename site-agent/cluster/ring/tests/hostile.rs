@@ -1,5 +1,5 @@
-//! A faulty member sends arbitrary packets, in every phase of a ring. No node panics or loops for
-//! ever, and the ring recovers.
+//! Tests that arbitrary packets from a faulty member, in any phase of a ring, cause no panic or
+//! endless loop, and that the ring recovers.
 
 use std::collections::VecDeque;
 

@@ -259,8 +259,9 @@ fn messages_after_gap_are_delivered_despite_aborted_install() {
     assert!(sim.oracle.transitional_count >= 4, "both nodes deliver past the gap");
 }
 
-/// Node 3 sends a message and crashes. The message reaches only node 1, after node 1 has sent its
-/// state. Delivering it would give nodes 1 and 2 different histories.
+/// Node 3 sends a message and crashes. The message reaches only node 1, and only after node 1 has
+/// announced to the next ring which frames it has. Node 1 must not deliver it, because node 2 never
+/// will.
 #[test]
 fn frame_arriving_after_state_exchange_is_not_delivered() {
     let mut sim = form_ring(SimConfig::fault_free(3));
@@ -313,7 +314,8 @@ fn infiniband_doc_matches_simulated_latencies() {
                 ..SimConfig::fault_free(3)
             });
             let node = NodeId(1 + seed as u32 % 3);
-            // Every third message is safe.
+            // `submit` sends every third message as `Safe`, so that one goes into the second
+            // column.
             for column in [0, 0, 1] {
                 sim.submit(node, 100);
                 sim.run_for(400 * MS);

@@ -50,7 +50,7 @@ fn random_config(seed: u64) -> SimConfig {
 }
 
 /// Counts events by kind, to show that the runs exercised each fault.
-type Coverage = BTreeMap<&'static str, u64>;
+type EventCounts = BTreeMap<&'static str, u64>;
 
 fn inject_random_fault(sim: &mut Simulation, is_config_fixed: &mut bool) -> &'static str {
     // Add or remove nodes only under plain majority rules. With a tie breaker or an arbitrator, the
@@ -150,7 +150,7 @@ fn submit_random_load(sim: &mut Simulation) {
     }
 }
 
-fn run_seed(seed: u64, coverage: &mut Coverage) {
+fn run_seed(seed: u64, coverage: &mut EventCounts) {
     let mut sim = Simulation::new(random_config(seed));
     // Large rings are slow to simulate, and rarely find bugs that small rings miss.
     let rounds = if sim.config.node_count > 9 { 5 } else { 10 + sim.rng.range(0, 25) };
@@ -190,7 +190,7 @@ fn heal_and_verify(sim: &mut Simulation) {
     }
     sim.log(NodeId(0), "all faults healed");
     let (node_ids, from, token) = (sim.node_ids(), sim.now, sim.config.token_timeout_ms * MS);
-    // Pauses and slow disks may still last for three seconds.
+    // Allow three extra seconds, because earlier pauses and slow disk writes may still be running.
     let formed_at =
         sim.run_until(from + 3_000 * MS + 4 * token, |sim| sim.is_ring_formed(&node_ids));
     assert!(
@@ -225,10 +225,10 @@ fn random_faults_preserve_total_order_and_ring_recovers() {
         a.parse().expect("a number")..b.parse().expect("a number")
     });
     let is_default_run = seeds == DEFAULT_SEEDS;
-    let (mut coverage, mut failed) = (Coverage::new(), Vec::new());
+    let (mut coverage, mut failed) = (EventCounts::new(), Vec::new());
     for seed in seeds {
         let result = catch_unwind(|| {
-            let mut coverage = Coverage::from([("runs", 1)]);
+            let mut coverage = EventCounts::from([("runs", 1)]);
             run_seed(seed, &mut coverage);
             coverage
         });

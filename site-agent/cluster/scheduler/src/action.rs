@@ -14,7 +14,7 @@ use crate::arena::{ActIx, ColIx, NodeIx, OrdIx, RscIx};
 pub(crate) const NO_NODE_REASON: &str = "node availability";
 
 /// The kind of an action. `Running`, `Stopped`, `Promoted` and `Demoted` are pseudo actions that
-/// mark the completion of a collective's operation.
+/// mark the completion of an operation of a group, clone or bundle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Task {
@@ -135,7 +135,8 @@ impl Task {
         }
     }
 
-    /// The inverse of `completion_task`.
+    /// Maps a completion marker back to its operation, such as `Running` to `Start`. Other tasks
+    /// map to themselves.
     pub(crate) fn initiating_task(self) -> Self {
         match self {
             Self::Running => Self::Start,
@@ -185,7 +186,8 @@ pub(crate) mod flag {
     /// Orders a container's start before the probe of its connection. An unrunnable start blocks
     /// the probe unless the container is already running.
     pub(crate) const NESTED_PROBE: u32 = 1 << 16;
-    /// Keeps an edge from an action on a guest node to its container, which is otherwise dropped.
+    /// Keeps the ordering even if `first` runs on a guest node and `then` acts on that guest's
+    /// container. Without this flag, such an edge is dropped.
     pub(crate) const PRESERVE: u32 = 1 << 17;
     /// If the migration in `first` is unrunnable, the pseudo start in `then` becomes a real start.
     pub(crate) const MIGRATION_FALLBACK: u32 = 1 << 18;
@@ -193,8 +195,8 @@ pub(crate) mod flag {
     pub(crate) const FIRST_NOT_MIGRATABLE: u32 = 1 << 19;
 }
 
-/// One end of an ordering that is not resolved yet. Constraints come before all actions, so they
-/// name a gate (`End<GateIx>`) where later stages name an action.
+/// One end of an ordering that has not been resolved to an edge yet. Constraints are read before
+/// any action exists, so there `A` is the index of an `OrderGate` instead of an action.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum OrderEndpoint<A = ActIx> {
     Action(A),
@@ -209,7 +211,7 @@ pub(crate) struct PendingOrder<A = ActIx> {
     pub then: OrderEndpoint<A>,
     /// Bits from the `flag` module.
     pub flags: u32,
-    /// `None` for an implicit ordering.
+    /// The `rsc_order` that this ordering comes from, or `None` if the scheduler added it.
     pub constraint: Option<OrdIx>,
 }
 
@@ -219,7 +221,7 @@ pub(crate) struct Edge {
     pub first: ActIx,
     /// Bits from the `flag` module.
     pub flags: u32,
-    /// `None` for an implicit ordering.
+    /// The `rsc_order` that this edge comes from, or `None` if the scheduler added it.
     pub constraint: Option<OrdIx>,
 }
 
@@ -258,26 +260,27 @@ pub(crate) struct Action<'a> {
     /// Includes a runnable action in the graph even while it is optional.
     pub always_in_graph: bool,
     /// The action needs only `min_runnable_inputs` of its predecessors to be runnable.
-    pub is_gate: bool,
+    pub needs_only_some_inputs: bool,
     pub min_runnable_inputs: u32,
     /// The expected OCF exit code of a probe or monitor. `None` means success.
     pub target_rc: Option<i32>,
     /// Written to the graph as `CRM_meta_*` attributes.
     pub meta: Vec<(Cow<'static, str>, String)>,
     pub priority: i32,
-    /// Printed in the transition summary.
+    /// Why the action is required or blocked, as printed in the transition summary.
     pub reason: Option<String>,
     /// The machine-readable counterpart of `reason`.
     pub cause: Option<ActionCause>,
-    /// The recurring operation in the history does not count as running, for example because its
-    /// definition changed.
+    /// Schedules a recurring operation again although the history shows it as running, for example
+    /// because its definition changed.
     pub reschedule: bool,
     /// The stop became a pseudo action because its node is being fenced.
     pub implied_by_fencing: bool,
-    /// Stands in for an operation that an ordering names but that will not happen.
-    pub is_placeholder: bool,
+    /// The operation will not happen. The action exists only because an ordering names it, so that
+    /// it can block the actions that depend on it.
+    pub is_blocking_placeholder: bool,
     pub is_migration_step: bool,
     pub predecessors: Vec<Edge>,
-    /// Reverse index of `predecessors`, which holds the edge flags.
+    /// The actions that list this one in their `predecessors`. The edge flags are stored there.
     pub successors: Vec<ActIx>,
 }

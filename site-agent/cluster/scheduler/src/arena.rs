@@ -36,7 +36,7 @@ key! {
     ColIx;
     /// An ordering constraint.
     OrdIx;
-    /// A gate of an ordering constraint.
+    /// An `OrderGate`: a pseudo action that needs only some of its predecessors to be runnable.
     GateIx;
 }
 

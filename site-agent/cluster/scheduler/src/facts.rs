@@ -27,8 +27,9 @@ pub(crate) struct Facts<'a> {
     pub ids: IdIndex<'a>,
     /// Supplied by the caller, because the scheduler reads no clock.
     pub now: Moment,
-    /// When to plan again at the latest, seconds since 1970. Any stage that evaluates a date rule
-    /// or a timeout may bring it forward. No decision depends on it.
+    /// The latest time to plan again, in seconds since 1970. Any stage that evaluates a date rule
+    /// or a timeout may bring it forward. It is only an output and affects no decision of this
+    /// plan.
     pub recheck_at: Cell<Option<i64>>,
     /// Lazy cache for `needed_tickets`. No scheduling stage reads it.
     pub ticket_dependencies: OnceCell<BTreeMap<&'a str, TicketDependencies<'a>>>,
@@ -40,7 +41,7 @@ pub(crate) struct Facts<'a> {
     pub nodes: Arena<NodeIx, Node<'a>>,
     pub node_by_name: HashMap<String, NodeIx>,
     pub node_by_id: HashMap<String, NodeIx>,
-    /// Includes collectives, their members and clone instances.
+    /// Includes groups, clones and bundles as well as their members and instances.
     pub rscs: Arena<RscIx, Resource<'a>>,
     /// Sorted by priority, then in configuration order.
     pub top_level: Vec<RscIx>,
@@ -56,14 +57,15 @@ pub(crate) struct Facts<'a> {
     /// Fencing is enabled and some device provides unfencing.
     pub unfencing_enabled: bool,
     /// Shutdown locks older than `shutdown-lock-limit`.
-    pub expired_locks: Vec<(RscIx, NodeIx)>,
+    pub expired_shutdown_locks: Vec<(RscIx, NodeIx)>,
     /// Recurring operations that are running, according to the history.
     pub active_recurring_ops: Vec<ActiveRecurringOp>,
     /// Each becomes a `clear_failcount` action if its node can run one.
     pub fail_count_resets: Vec<FailCountReset>,
     /// History entries for the list of failed actions in status output.
     pub failed_ops: Vec<(NodeIx, RscIx, Element<'a>)>,
-    /// A blocking failure keeps the resource's other failures on that node from expiring.
+    /// Failures with `on-fail=block`. Each keeps the resource's other failures on that node from
+    /// expiring.
     pub blocking_failures: Vec<(RscIx, NodeIx)>,
     /// These monitors are rescheduled because their failures have expired.
     pub expired_monitor_failures: Vec<ExpiredMonitorFailure>,
@@ -71,7 +73,7 @@ pub(crate) struct Facts<'a> {
     pub history_scores: Vec<(RscIx, Location<'a>)>,
     /// Containers that may have been left behind where their connection failed.
     pub stray_containers: Vec<StrayContainer>,
-    pub dc: Option<NodeIx>,
+    pub coordinator: Option<NodeIx>,
 }
 
 /// A read-only wrapper that keeps later stages from modifying the facts.
@@ -126,7 +128,8 @@ pub(crate) struct ExpiredMonitorFailure {
 }
 
 impl Facts<'_> {
-    /// Stops below a bundle, so a bundled instance yields the inner clone.
+    /// The outermost group or clone that contains `rsc`, or `rsc` itself. Bundles do not count, so
+    /// an instance in a bundle yields the inner clone.
     pub(crate) fn top_level_of(&self, mut rsc: RscIx) -> RscIx {
         while let Some(parent) = self.rscs[rsc].parent {
             if self.rscs[parent].kind == ResourceKind::Bundle {
@@ -143,7 +146,7 @@ impl Facts<'_> {
         while let Some(ix) = current {
             let resource = &self.rscs[ix];
             if resource.kind == ResourceKind::Clone {
-                return !resource.unique;
+                return !resource.globally_unique;
             }
             current = resource.parent;
         }
@@ -204,7 +207,7 @@ impl Facts<'_> {
         effects.map(|(ticket, effect)| (*ticket, *effect == LossEffect::Demote))
     }
 
-    /// The current role of a resource. A collective has the highest role of its members.
+    /// A group, clone or bundle has the highest role of its members.
     pub(crate) fn current_role_of(&self, rsc: RscIx) -> Role {
         let resource = &self.rscs[rsc];
         if resource.kind == ResourceKind::Primitive {
@@ -213,7 +216,7 @@ impl Facts<'_> {
         resource.children.iter().map(|c| self.current_role_of(*c)).max().unwrap_or_default()
     }
 
-    /// For a collective, the union of its members' nodes.
+    /// For a group, clone or bundle, the union of its members' nodes.
     pub(crate) fn running_nodes(&self, rsc: RscIx) -> Vec<NodeIx> {
         let resource = &self.rscs[rsc];
         if resource.kind == ResourceKind::Primitive {

@@ -1,8 +1,8 @@
 //! Partitions resources into sets that can affect each other.
 //!
-//! Groups, clones, bundles, orders and colocations join resources into a *family*. So do a common
-//! container, and capacity that they compete for. The result of an operation matters to its own
-//! family only, so the others need not wait for it.
+//! Resources belong to the same *family* if a group, clone, bundle, ordering or colocation links
+//! them, if they share a container, or if they compete for node capacity. The result of an
+//! operation matters only to its own family, so other families need not wait for it.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,12 @@ use tierce_cib::xml::Element;
 use crate::options::PlacementStrategy;
 use crate::plan::Plan;
 
-/// `None` stands for a resource that may affect all others.
+/// An arbitrary number that identifies a family, which is a set of resources that can affect each
+/// other. `None` means that the family is unknown, so the resource may affect all others.
 pub type FamilyId = Option<usize>;
 
-/// In the default value, every resource may affect all others.
+/// Tells which resources can affect each other. The default value knows no resource, so every
+/// resource may affect all others.
 #[derive(Debug, Clone, Default)]
 pub struct ResourceFamilies {
     family_by_resource: BTreeMap<String, usize>,
@@ -28,7 +30,8 @@ impl ResourceFamilies {
         self.family_by_resource.get(resource.split(':').next()?).copied()
     }
 
-    /// Returns `None` unless `node` is a remote or guest node.
+    /// The family of the resource that connects to `node`. Returns `None` unless `node` is a remote
+    /// or guest node.
     pub fn connection_family(&self, node: &str) -> Option<FamilyId> {
         self.family_by_remote_node.get(node).copied()
     }

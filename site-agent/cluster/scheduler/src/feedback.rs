@@ -37,7 +37,7 @@ impl<T> Deref for Sealed<T> {
 
 /// Constraints revise the status. The other constraints, and all later stages, see the revision.
 impl ConstraintBuilder<'_, '_> {
-    /// `loss-policy="fence"`: a node runs a resource without its ticket.
+    /// Applies `loss-policy="fence"` to a node that runs a resource without its ticket.
     pub(crate) fn fence_for_lost_ticket(&mut self, node: NodeIx) {
         self.status.0.mark_for_fencing(self.facts, node, "deadman ticket was lost");
     }
@@ -48,9 +48,10 @@ impl ConstraintBuilder<'_, '_> {
         (status.managed, status.blocked) = (false, true);
     }
 
-    /// Fencing is enabled without a device, so the cluster leaves the resource alone. This has to
-    /// wait for the constraints, because a resource that has lost its ticket still stops.
-    pub(crate) fn hold_unmanaged(&mut self, rsc: RscIx) {
+    /// Makes the resource unmanaged because fencing is enabled without a device. Unpacking cannot
+    /// do this, because a resource that has lost its ticket must still stop, and only the
+    /// constraints tell which those are.
+    pub(crate) fn unmanage_for_missing_fence_device(&mut self, rsc: RscIx) {
         let status = &mut self.status.0[rsc];
         (status.managed, status.awaits_fence_device) = (false, true);
     }
@@ -68,13 +69,15 @@ impl Placer<'_, '_> {
             status.online = true;
             status.unclean &= !n.unseen;
         } else {
-            // The instance in a bundle keeps its node. The orderings block its start later.
+            // A bundle node is not marked, so its instance stays assigned to it. The ordering after
+            // the connection blocks the instance's start later.
             status.shutdown |= !n.is_bundle_node;
         }
     }
 
-    /// Changes which of a clone's unmanaged instances count as beyond `clone-max`. That depends on
-    /// their scores. A held instance may then stop, because the clone keeps enough others.
+    /// Sets whether an unmanaged instance counts as beyond `clone-max`. A surplus instance that was
+    /// unmanaged only for lack of a fence device becomes managed so that it can stop, because the
+    /// clone keeps enough other instances.
     pub(crate) fn mark_surplus(&mut self, rsc: RscIx, surplus: bool) {
         let status = &mut self.status.0[rsc];
         status.removed = surplus;
@@ -84,8 +87,8 @@ impl Placer<'_, '_> {
         }
     }
 
-    /// A container of a bundle was placed on a remote node. Its connection must then run on the
-    /// member that holds the connection to that node.
+    /// Called when a bundle's container is placed on a remote node. The connection to the container
+    /// (`inner`) must then run on the same cluster node as the connection to its host (`outer`).
     pub(crate) fn colocate_connections(&mut self, inner: RscIx, outer: RscIx) {
         self.constraints.0.add_colocation(Colocation {
             id: "#replica-remote-with-host-remote".into(),
@@ -103,7 +106,8 @@ impl Placer<'_, '_> {
 /// Actions revise the status and the placement. Actions that are created or ordered afterwards see
 /// the revision, and so do the graph and the reports.
 impl Transition<'_> {
-    /// A remote or guest node needs an action, but its connection or container has failed for good.
+    /// Called when a remote or guest node's container has failed or its connection cannot be
+    /// recovered.
     pub(crate) fn mark_for_fencing(&mut self, node: NodeIx, reason: &str) {
         self.status.0.mark_for_fencing(&self.facts, node, reason);
     }
@@ -113,8 +117,8 @@ impl Transition<'_> {
         self.status.0.stop_by_fencing(&self.facts, rsc, node);
     }
 
-    /// A resource must stop and start instead of migrating. It is active on several nodes, or its
-    /// migration in progress does not fit the placement.
+    /// Makes the resource stop and start instead of migrating. Called when it is active on several
+    /// nodes, or when its migration in progress does not fit the placement.
     pub(crate) fn forbid_migration(&mut self, rsc: RscIx) {
         let status = &mut self.status.0[rsc];
         (status.allow_migrate, status.partial_migration) = (false, None);
@@ -128,11 +132,11 @@ impl Transition<'_> {
         }
     }
 
-    /// An instance of an interleaved clone has no partner on its node, so it loses that node.
-    /// Returns the primitives that had one.
+    /// Takes the node away from an instance of an interleaved clone, because the other clone has no
+    /// instance there. Returns the instance's primitives that were assigned.
     ///
-    /// This is the only change of `assigned` and `next_role` after placement. It can only stop a
-    /// resource: it never starts, moves or promotes one.
+    /// This is the only change of `assigned_node` and `next_role` after placement. It can only stop
+    /// a resource: it never starts, moves or promotes one.
     pub(crate) fn unassign_instance(&mut self, instance: RscIx) -> Vec<RscIx> {
         let mut primitives = self.primitives_in(instance);
         let placement = &mut self.placement.0;

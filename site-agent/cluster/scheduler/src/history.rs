@@ -22,7 +22,7 @@ pub enum OpStatus {
     /// The agent exited, and `rc-code` holds its result.
     Done,
     TimedOut,
-    /// The agent reported an error, or the operation was cancelled.
+    /// The operation ended in an error or was cancelled.
     Failed,
     NotInstalled,
 }
@@ -47,7 +47,8 @@ pub struct OperationRecord {
     pub is_remote_node: bool,
     /// The id under which the history is stored. Anonymous instances omit their number.
     pub rsc: String,
-    /// The id with the instance number, which older histories use as their key.
+    /// A second id under which to look for existing history, because older histories include the
+    /// instance number.
     pub instance: String,
     /// `ocf`, `systemd`, …
     pub class: String,
@@ -121,8 +122,8 @@ pub enum StatusChange {
         op: String,
         /// Unix seconds.
         timestamp: i64,
-        /// `None`, used by the simulator, sets the count to INFINITY for a start or stop, and
-        /// otherwise to 1.
+        /// The amount to add to the count. The simulator passes `None`, which sets the count to
+        /// INFINITY for a start or stop, and otherwise to 1.
         increment: Option<i32>,
     },
     /// Removes the fail counts and the last-failure history entry.
@@ -181,7 +182,7 @@ pub fn apply_status_changes(doc: &mut Document, changes: &[StatusChange]) {
             StatusChange::Unfenced { node } => {
                 if let Some(state) = find_node_state(doc, status, &mut index, node) {
                     let set = ensure_transient_attributes(doc, state);
-                    set_attribute(doc, set, "#node-unfenced", "1");
+                    set_nvpair(doc, set, "#node-unfenced", "1");
                 }
             }
             StatusChange::DeleteHistory { node, rsc, instance } => {
@@ -214,8 +215,8 @@ pub fn apply_status_changes(doc: &mut Document, changes: &[StatusChange]) {
                         }
                         None => "1".to_owned(),
                     };
-                    set_attribute(doc, set, &name, &value);
-                    set_attribute(
+                    set_nvpair(doc, set, &name, &value);
+                    set_nvpair(
                         doc,
                         set,
                         &format!("last-failure-{rsc}#{op}"),
@@ -242,8 +243,8 @@ pub fn apply_status_changes(doc: &mut Document, changes: &[StatusChange]) {
                 let state = ensure_node_state(doc, status, &mut index, node);
                 let set = ensure_transient_attributes(doc, state);
                 match value {
-                    Some(value) => set_attribute(doc, set, name, value),
-                    None => remove_attributes(doc, set, |known| known == name),
+                    Some(value) => set_nvpair(doc, set, name, value),
+                    None => remove_nvpairs(doc, set, |known| known == name),
                 }
             }
             StatusChange::Quorum(has_quorum) => {
@@ -290,7 +291,8 @@ fn set_presence(doc: &mut Document, state: NodeId, presence: NodePresence) {
     let values = match presence {
         NodePresence::Member => ["true", "online", "member", "member"],
         NodePresence::Joining => ["true", "online", "down", "member"],
-        // `expected` keeps its value. The mismatch is what makes the node unclean.
+        // The empty string leaves `expected` unchanged. A node that is down although it is expected
+        // to be a member counts as unclean.
         NodePresence::Lost => ["false", "offline", "down", ""],
         NodePresence::Left => ["false", "offline", "down", "down"],
     };
@@ -331,7 +333,7 @@ pub(crate) fn set_ticket_attribute(
     }
 }
 
-fn remove_attributes(doc: &mut Document, set: NodeId, matches_name: impl Fn(&str) -> bool) {
+fn remove_nvpairs(doc: &mut Document, set: NodeId, matches_name: impl Fn(&str) -> bool) {
     let obsolete: Vec<NodeId> = doc
         .element(set)
         .children_named("nvpair")
@@ -345,7 +347,7 @@ fn remove_attributes(doc: &mut Document, set: NodeId, matches_name: impl Fn(&str
 
 fn clear_failures(doc: &mut Document, state: NodeId, rsc: &str, op: Option<&str>) {
     let set = ensure_transient_attributes(doc, state);
-    remove_attributes(doc, set, |name| {
+    remove_nvpairs(doc, set, |name| {
         let rest = name.strip_prefix("fail-count-").or_else(|| name.strip_prefix("last-failure-"));
         let (subject, failed_op) = match rest {
             Some(rest) => rest.split_once('#').unwrap_or((rest, "")),
@@ -353,8 +355,8 @@ fn clear_failures(doc: &mut Document, state: NodeId, rsc: &str, op: Option<&str>
         };
         subject == rsc && op.is_none_or(|op| op == failed_op)
     });
-    // Remove the last-failure entry too. Otherwise each plan would find it with outdated parameters
-    // and schedule another cleanup, forever.
+    // Remove the last-failure history entry too. If it recorded outdated parameters, every later
+    // plan would otherwise schedule another cleanup.
     let last_failure_id = format!("{rsc}_last_failure_0");
     let subject = op.map(|op| format!("{rsc}_{op}"));
     let obsolete: Vec<NodeId> = doc
@@ -508,8 +510,9 @@ fn write_record(
     *call_id = (*call_id).max(last_call_id) + 1;
     let call_id = *call_id;
     remove_operation(doc, entry, record.task.as_str(), record.interval_ms);
-    // The stop that follows replaces the last action, so a failure gets a second entry. Its reason,
-    // its on-fail and its failure-timeout need that. A cancelled action has not failed.
+    // A failed start or promotion is also written as `_last_failure_0`, because the recovery stop
+    // overwrites `_last_0`. The exit reason, `on-fail` and `failure-timeout` need the failure to
+    // stay in the history. A cancelled operation does not count as failed.
     let is_cancelled = record.op_status == Some(OpStatus::Failed);
     if failed && !is_cancelled && matches!(record.task, Task::Start | Task::Promote) {
         write_history_entry(doc, entry, &format!("{}_last_failure_0", record.rsc), call_id, record);
@@ -644,7 +647,7 @@ pub(crate) fn ensure_transient_attributes(doc: &mut Document, state: NodeId) -> 
 }
 
 /// Updates the `<nvpair>` with this name, or creates it.
-pub(crate) fn set_attribute(doc: &mut Document, set: NodeId, name: &str, value: &str) {
+pub(crate) fn set_nvpair(doc: &mut Document, set: NodeId, name: &str, value: &str) {
     let found = doc
         .element(set)
         .children_named("nvpair")

@@ -43,8 +43,7 @@ pub enum JobKind {
         /// The resource's name in the history.
         rsc: String,
         task: String,
-        /// Milliseconds.
-        interval: u64,
+        interval_ms: u64,
     },
     Operation(Box<Operation>),
 }
@@ -56,7 +55,8 @@ pub struct Operation {
     pub record: OperationRecord,
     /// Parameters as the agent gets them, `CRM_meta_` ones included.
     pub parameters: Vec<(String, String)>,
-    /// The agent applies changed parameters without a restart. The history records this as a start.
+    /// The agent is to apply changed parameters without a restart. `record` shows the reload as a
+    /// start.
     pub reload: bool,
     /// Milliseconds.
     pub timeout: u64,
@@ -210,7 +210,7 @@ impl Transition<'_> {
             (Task::Cancel, Some(rsc)) => JobKind::Cancel {
                 rsc: self.history_id(rsc, action.node),
                 task: meta("operation").unwrap_or_else(|| "monitor".into()),
-                interval: meta("interval")
+                interval_ms: meta("interval")
                     .and_then(|i| i.parse().ok())
                     .unwrap_or(action.interval_ms),
             },
@@ -237,7 +237,7 @@ impl Transition<'_> {
             || !matches!(action.task, Task::Start | Task::Stop)
             || !has_service_timeout(self.rscs[rsc].class, self.declared_containment(rsc))
         {
-            return options.timeout;
+            return options.timeout_ms;
         }
         let name = format!(
             "{TIMEOUT_ATTRIBUTE_PREFIX}{}-{}",
@@ -332,7 +332,7 @@ impl Transition<'_> {
             record: self.base_history_record(rsc, node, task, 0),
             parameters: self.digest_parameters(rsc, node, task.as_str(), 0).into_iter().collect(),
             reload: false,
-            timeout: self.op_options(rsc, task.as_str(), 0).timeout,
+            timeout: self.op_options(rsc, task.as_str(), 0).timeout_ms,
             fail_count_increment: None,
             required_tickets: Vec::new(),
             contained: self.declared_containment(rsc),

@@ -11,12 +11,12 @@
 //!
 //! | stage | working type | result | decides |
 //! |---|---|---|---|
-//! | `unpack` | `Cluster` | `Facts`, `Status` | what is configured, and what runs where |
-//! | `constraints` | `ConstraintBuilder` | `Constraints` | scores, colocations, orderings, tickets |
+//! | `unpack` | `UnpackedCluster` | `Facts`, `Status` | what is configured, and what runs where |
+//! | `constraints` | `ConstraintBuilder` | `Constraints` | node scores and dependencies |
 //! | `assign` | `Placer` | `Placement` | the node and next role of each resource |
-//! | `actions`, `order` | `Transition` | itself | which actions run, and in which order |
+//! | `actions`, `order` | `Transition` | `Transition` | which actions run, and in which order |
 //!
-//! A stage can write only its own result, so an expression shows who decided:
+//! A stage writes only its own result, so the name of a table shows which stage decided a value:
 //! `rscs[rsc].requested_role` comes from the CIB, and `placement[rsc].next_role` from `assign`.
 //! Each working type dereferences to `Facts`. `bundle` holds the bundles' part of every stage.
 //!
@@ -26,7 +26,7 @@
 //! revise them, and it does so where Pacemaker's rules require it:
 //!
 //! - Constraints revise the status. A lost ticket fences a node or freezes a resource, and a
-//!   cluster without a fence device holds its resources.
+//!   cluster without a fence device leaves its resources where they are.
 //! - Placement revises the status. A remote node follows its connection, and scores decide which
 //!   instances are beyond `clone-max`.
 //! - Placement adds a colocation when it puts a container of a bundle on a remote node.

@@ -132,7 +132,7 @@ pub(crate) struct Node<'a> {
     /// Total capacity by name.
     pub utilization: HashMap<&'a str, i64>,
     pub active_resources: Vec<RscIx>,
-    /// Priority of the resources that are active here.
+    /// Ranks the node for `priority-fencing-delay`. Nothing computes it yet, so it is always 0.
     pub priority: i32,
     /// `priority-fencing-delay` applies, because the node dropped out of the membership.
     pub fence_priority_delay: bool,
@@ -224,8 +224,8 @@ pub(crate) struct OpConfig<'a> {
     pub xml: Element<'a>,
     pub name: &'a str,
     pub task: Task,
-    /// Milliseconds. 0 for a non-recurring operation.
-    pub interval: u64,
+    /// 0 for a non-recurring operation.
+    pub interval_ms: u64,
     pub role: Option<Role>,
     pub enabled: bool,
 }
@@ -264,7 +264,7 @@ pub(crate) struct Resource<'a> {
     /// Also set if the cluster, or a node that runs the resource, is in maintenance.
     pub maintenance: bool,
     /// An operation with `on-fail=demote` failed, so recovery needs no stop.
-    pub demote_only: bool,
+    pub recover_by_demotion: bool,
     pub failure_ignored: bool,
     pub stop_failed: bool,
     pub start_pending: bool,
@@ -272,12 +272,13 @@ pub(crate) struct Resource<'a> {
     pub pending_label: Option<&'static str>,
     /// This container must restart because a resource inside it failed.
     pub has_inner_failure: bool,
-    /// `multiple-active="stop_unexpected"`.
+    /// Set by `multiple-active="stop_unexpected"`: if the resource is active on several nodes, it
+    /// keeps running on its assigned node.
     pub stop_unexpected: bool,
     /// The default `influence` of this resource's colocations.
     pub critical: bool,
-    /// `globally-unique`: the clone's instances are not interchangeable.
-    pub unique: bool,
+    /// The clone's instances are not interchangeable.
+    pub globally_unique: bool,
     /// Clone instances receive `notify` operations around each other's role changes.
     pub notify: bool,
     /// Instances start one after another.
@@ -317,7 +318,7 @@ pub(crate) struct Resource<'a> {
     pub inner_clone: Option<RscIx>,
     /// The shutdown lock from the history: the node, and the lock time in seconds since the Unix
     /// epoch.
-    pub recorded_lock: Option<(NodeIx, i64)>,
+    pub recorded_shutdown_lock: Option<(NodeIx, i64)>,
 
     pub role: Role,
     /// The role that `target-role` and past failures ask for; `Unknown` leaves it to placement.
@@ -369,7 +370,7 @@ pub(crate) struct Location<'a> {
 }
 
 impl<'a> Location<'a> {
-    /// `reason` is a key of `reasons::describe_status_cause`.
+    /// `reason` becomes the id, which `reasons::describe_status_cause` turns into an explanation.
     pub(crate) fn from_status(reason: &'a str, node_scores: Vec<(NodeIx, i32)>) -> Self {
         Self {
             id: reason.into(),

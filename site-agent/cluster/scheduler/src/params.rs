@@ -1,7 +1,7 @@
 //! Resource parameters per node, and the digests that detect changes to them.
 //!
-//! A digest is the MD5 of one element with the parameters in the order of their names. For a
-//! recurring operation its timeout counts as well.
+//! A digest is the MD5 of an XML element whose attributes are the parameters, sorted by name. The
+//! digest of a recurring operation also covers its timeout.
 
 use std::collections::BTreeMap;
 
@@ -90,7 +90,7 @@ impl<'a> Facts<'a> {
         params.extend(self.op_parameters(rsc, task, interval));
         params.retain(|name, _| is_agent_parameter(name));
         if interval > 0 {
-            let timeout = self.op_options(rsc, task, interval).timeout;
+            let timeout = self.op_options(rsc, task, interval).timeout_ms;
             params.insert("CRM_meta_timeout".to_owned(), timeout.to_string());
         }
         params

@@ -17,7 +17,8 @@ use crate::options::PlacementStrategy;
 use crate::score_row::RankCriterion;
 use crate::status::Status;
 
-/// The placement of all resources: `placement[rsc]`, `placement[node]`.
+/// The node and next role of every resource (`placement[rsc]`), and the resulting load of every
+/// node (`placement[node]`).
 pub(crate) struct Placement<'a> {
     rscs: Arena<RscIx, RscPlacement>,
     nodes: Arena<NodeIx, NodeLoad<'a>>,
@@ -39,14 +40,14 @@ impl<'a> Index<NodeIx> for Placement<'a> {
 pub(crate) struct RscPlacement {
     /// A group takes the node of its first assigned member.
     pub assigned_node: Option<NodeIx>,
-    /// The nodes of the members or instances of a collective.
+    /// For a group, clone or bundle, the nodes that its members or instances are assigned to.
     pub member_nodes: Vec<NodeIx>,
     pub next_role: Role,
     /// `next_role` became `Started` only because the resource got a node.
     pub role_set_by_assignment: bool,
     /// Constraint scores, adjusted for colocations, capacity and instance limits.
     pub scores: ScoreRow,
-    /// Kept for explanations.
+    /// Why the node was chosen and how the others ranked, kept for explanations.
     pub choice: Option<NodeChoice>,
     /// Set only for instances of a promotable clone.
     pub promotion: Option<PromotionDecision>,
@@ -148,7 +149,7 @@ impl PlacementView<'_, '_> {
         self.status.is_usable(self.facts, node)
     }
 
-    /// The next role of a resource. A collective has the highest role of its members.
+    /// A group, clone or bundle has the highest next role of its members.
     pub(crate) fn next_role_of(&self, rsc: RscIx) -> Role {
         let r = &self.rscs[rsc];
         if r.kind == ResourceKind::Primitive {
@@ -191,7 +192,8 @@ impl PlacementView<'_, '_> {
             return (by_weight, RankCriterion::Score);
         }
         let by_name = (self.nodes[a].name.cmp(&self.nodes[b].name), RankCriterion::Name);
-        // `minimal` packs resources onto the same nodes, wherever they run now.
+        // The `minimal` strategy breaks every tie by node name, which packs resources onto the same
+        // nodes wherever they run now.
         if self.options.placement_strategy == PlacementStrategy::Minimal {
             return by_name;
         }
@@ -243,7 +245,8 @@ impl PlacementView<'_, '_> {
         {
             return Some(n);
         }
-        // Prefer a node that is online and clean.
+        // A resource that does not require fencing is assumed to be inactive on lost nodes, so
+        // prefer a node that is online and clean.
         if r.running_on.len() > 1 && r.requires <= Requires::Quorum {
             return r
                 .running_on

@@ -37,7 +37,8 @@ pub(crate) fn normalize_cib(doc: &mut Document) -> Result<(), Error> {
     implied::add_resources(doc)
 }
 
-/// Runs every stage after unpacking. Only `feedback` can write through a `&mut Sealed`.
+/// Runs every stage after unpacking. Earlier results are passed as `&mut Sealed`, which only the
+/// `feedback` module can modify.
 pub(crate) fn compute_plan(cluster: UnpackedCluster<'_>) -> Result<Plan<'_>, Error> {
     let (facts, mut status) = cluster.into_sealed_parts();
     let constraints = constraints::evaluate_constraints(&facts, &mut status);

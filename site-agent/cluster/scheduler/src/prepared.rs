@@ -26,7 +26,7 @@ pub struct TicketRequirements {
     pub promote_tickets: Vec<String>,
     /// The resource's position in configuration order.
     pub position: u64,
-    /// The full agent name, such as `systemd:nginx`. Empty for a collective.
+    /// The full agent name, such as `systemd:nginx`. Empty for a group, clone or bundle.
     pub agent: String,
 }
 

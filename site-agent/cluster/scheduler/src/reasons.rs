@@ -98,9 +98,9 @@ impl fmt::Display for NodeOutcome {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScoreContribution {
     pub score: i32,
-    /// Normally the sum so far. Two sources set the total instead: a dependent's preference never
-    /// bans a preferred node (it leaves 1), and a bundle's inner resource is pinned to its
-    /// container.
+    /// Normally the sum of the contributions so far. There are two exceptions: the total becomes 1
+    /// where a dependent's preference would turn a positive score negative, and pinning a resource
+    /// to its container overwrites the total.
     pub running_total: i32,
     pub source: ScoreSource,
 }
@@ -235,8 +235,8 @@ pub struct ActionExplanation {
 }
 
 impl Plan<'_> {
-    /// Returns `None` for an unknown resource. For a clone, group or bundle, explain each of its
-    /// `primitive_ids`.
+    /// Returns `None` for an unknown resource. The members of a clone, group or bundle are placed
+    /// individually, so call this for each id that `primitive_ids` returns.
     pub fn explain(&self, resource: &str) -> Option<Explanation> {
         let transition = &self.transition;
         let rsc = transition.rsc_by_id.get(resource).copied()?;
@@ -273,8 +273,8 @@ impl Plan<'_> {
         })
     }
 
-    /// Expands a collective into its primitives, and the id of a cloned primitive into its
-    /// instances. Empty for an unknown id.
+    /// Expands a group, clone or bundle into its primitives, and the id of a cloned primitive into
+    /// its instances. Empty for an unknown id.
     pub fn primitive_ids(&self, resource: &str) -> Vec<String> {
         let transition = &self.transition;
         let mut primitives = Vec::new();
@@ -287,7 +287,7 @@ impl Plan<'_> {
         primitives.iter().map(|p| transition.rscs[*p].id.clone()).collect()
     }
 
-    /// Includes collectives and clone instances.
+    /// Includes groups, clones, bundles and clone instances.
     pub fn resource_ids(&self) -> impl Iterator<Item = &str> {
         self.transition.rscs.keys().map(|r| self.transition.rscs[r].id.as_str())
     }
@@ -460,7 +460,7 @@ impl Transition<'_> {
     pub(crate) fn explain_action_if_required(&self, ix: ActIx) -> Option<ActionExplanation> {
         let a = &self.actions[ix];
         let is_scheduled = self.is_in_graph(ix);
-        if !is_scheduled && (a.optional || a.is_placeholder) {
+        if !is_scheduled && (a.optional || a.is_blocking_placeholder) {
             return None;
         }
         // An optional monitor is already running and needs no explanation.
@@ -495,7 +495,7 @@ impl Transition<'_> {
             is_scheduled: self.is_in_graph(ix),
             reason: ticket.map(|t| t.to_string()).or_else(|| a.reason.clone()),
             caused_by: a.cause.map(|b| self.actions[b.action].key.to_string()),
-            constraint: a.cause.and_then(|b| b.constraint).map(|bond| match bond {
+            constraint: a.cause.and_then(|b| b.constraint).map(|constraint| match constraint {
                 ConstraintRef::Order(ix) => {
                     self.constraints.order_xml[ix].id().unwrap_or("").to_owned()
                 }

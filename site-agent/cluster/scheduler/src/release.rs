@@ -1,8 +1,8 @@
 //! The release of a ticket: the steps that stop its resources, and what these steps leave running.
 //!
-//! A site may give a ticket back only when none of its resources is active. The controller runs
-//! these steps before all others and waits for nothing else: docs/scheduler.md, "When a ticket is
-//! lost".
+//! A site may give a ticket back only when none of the ticket's resources is active. The controller
+//! therefore runs these steps before all others, and the release waits for no other step. See "When
+//! a ticket is lost" in docs/scheduler.md.
 
 use std::collections::BTreeSet;
 
@@ -78,8 +78,8 @@ impl Plan<'_> {
     /// Returns the operations that stop a ticket's resources on `node`, for a caller that cannot
     /// wait for the cluster.
     ///
-    /// Active resources come first, in reverse order. Inactive, unmanaged and blocked resources are
-    /// included. Empty for an unknown node.
+    /// Active resources come first, in the reverse order of `primitives_needing_ticket`. Inactive,
+    /// unmanaged and blocked resources are included too. Empty for an unknown node.
     pub fn stop_operations(&self, ticket: &str, node: &str) -> Vec<StopOperation> {
         let transition = &self.transition;
         let Some(node_ix) = transition.nodes.keys().find(|n| transition.nodes[*n].name == node)
@@ -163,8 +163,8 @@ pub(crate) enum NoStopReason<'t> {
 }
 
 impl Transition<'_> {
-    /// Each flag is true if only promotion needs the ticket. Primitives that a constraint names
-    /// come before those that depend on them.
+    /// Returns each primitive with a flag that is true if only its promotion needs the ticket.
+    /// Primitives that a ticket constraint names come before those that need the ticket indirectly.
     fn primitives_needing_ticket(&self, ticket: &str) -> Vec<(RscIx, bool)> {
         let mut dependents = Vec::new();
         for rsc in self.rscs.keys() {
@@ -194,9 +194,9 @@ impl Transition<'_> {
         dependents
     }
 
-    /// Finds the probe or fencing that proves a resource without history inactive on `node`.
-    /// Missing history is no proof, because a cleanup deletes it. Returns `None` if the state is
-    /// not in doubt.
+    /// A resource without history on `node` may still be active there, because a cleanup deletes
+    /// history. Finds the probe or fencing that settles this, or an error if it cannot run. Returns
+    /// `None` if the resource's state is not in doubt.
     fn find_probe_or_fencing(
         &self,
         rsc: RscIx,

@@ -97,11 +97,12 @@ pub(crate) enum ChoiceReason {
     BestRanked,
     /// The resource is active on the node, and no other node has a higher score.
     CurrentNode,
-    /// An active clone instance keeps its node.
+    /// The preferred node was good enough. Usually this is the node where a clone instance already
+    /// runs.
     InstanceKept,
     /// An unmanaged resource is never moved.
     Unmanaged,
-    /// `stop-all-resources`.
+    /// The cluster option `stop-all-resources` is set.
     StopAll,
     NoNodeAvailable,
 }

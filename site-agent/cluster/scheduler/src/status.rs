@@ -1,8 +1,8 @@
 //! The part of the cluster's state that scheduling itself can change.
 //!
-//! `unpack` reads it from the CIB together with the facts. It is kept apart from them because
+//! `unpack` reads the status from the CIB. It is kept apart from the immutable `Facts`, because
 //! Pacemaker's rules revise it later: a stop that cannot run makes its node unclean, for example.
-//! Each stage hands it on sealed, and `feedback` holds every revision.
+//! Later stages receive it as `Sealed`, so all revisions are in the `feedback` module.
 
 use crate::arena::{Arena, NodeIx, RscIx, index_by};
 use crate::facts::Facts;
@@ -93,7 +93,7 @@ impl Status {
     pub(crate) fn mark_for_fencing(&mut self, facts: &Facts<'_>, node: NodeIx, reason: &str) {
         let n = &facts.nodes[node];
         if n.kind == NodeKind::Guest {
-            // Recovering the container fences a guest.
+            // A guest is fenced by restarting its container, so mark the container as failed.
             let container = n.connection.and_then(|c| facts.rscs[c].container);
             if let Some(container) = container.filter(|c| !self[*c].failed && self[*c].managed) {
                 self[container].failed = true;

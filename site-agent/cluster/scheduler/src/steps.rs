@@ -14,11 +14,12 @@ pub struct Step {
     /// For example `start web on n1`.
     pub description: String,
     pub task: Task,
-    /// For a pseudo task, the action's key.
+    /// The name of `task`, or the action's key for `Task::Pseudo`.
     pub task_name: String,
     pub resource: Option<String>,
     pub node: Option<String>,
-    /// The step only orders other steps, or is implied by one, like a stop on a fenced node.
+    /// The step executes nothing. It only orders other steps, or another step implies it, as
+    /// fencing implies a stop.
     pub pseudo: bool,
     /// The numbers of the steps that must finish first, ascending.
     pub prerequisites: Vec<usize>,

@@ -12,8 +12,8 @@ use tierce_cib::xml::{Document, Element};
 use tierce_scheduler::simulate::{self, SimulationRequest};
 use tierce_tests::scheduler_cases;
 
-/// In the failing case bug-rh-1097457, Pacemaker starts a monitor on a guest that the resource has
-/// left. Tierce does not.
+/// Pairs of a tier and the number of its cases that must pass. The case bug-rh-1097457 is known to
+/// fail: Pacemaker starts a monitor on a guest that the resource has left, and Tierce does not.
 const MIN_PASSES_PER_TIER: [(u32, usize); 4] = [(1, 111), (2, 123), (3, 225), (4, 136)];
 
 /// Identifies an action independently of its number in the graph.

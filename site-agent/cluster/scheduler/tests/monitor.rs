@@ -68,8 +68,9 @@ fn status_xml_matches_real_crm_mon_in_most_cases() {
             ));
         }
     }
-    // About a tenth of the cases differ between Pacemaker 3.0 and Debian 12's 2.1, mostly in
-    // whether an unseen node is unclean when there is no fence device.
+    // Up to a ninth of the cases may differ, because Tierce follows Pacemaker 3.0 and Debian 12
+    // ships 2.1. The two versions disagree in about a tenth of the cases, mostly on whether an
+    // unseen node is unclean when there is no fence device.
     eprintln!("{} of {compared} differ", differences.len());
     assert!(differences.len() * 9 <= compared, "{}", differences.join("\n"));
 }

@@ -9,15 +9,15 @@ use tierce_scheduler::{Error, schedule};
 
 const NOW: i64 = 1_700_000_000;
 
-/// Builds the CIB of a cluster with the members `n1` and `n2`.
+/// Builds the CIB of a cluster with the nodes `n1` and `n2`.
 struct CibBuilder {
     schema: &'static str,
     options: String,
     resources: String,
     constraints: String,
-    /// The transient attributes and history of each member. `None` is a member that left
+    /// The transient attributes and history of each cluster node. `None` is a node that left
     /// unexpectedly.
-    members: [Option<(String, String)>; 2],
+    cluster_nodes: [Option<(String, String)>; 2],
     remote_histories: Vec<(&'static str, String)>,
 }
 
@@ -33,7 +33,7 @@ impl CibBuilder {
             options: String::new(),
             resources: resources.to_owned(),
             constraints: String::new(),
-            members: [up(), up()],
+            cluster_nodes: [up(), up()],
             remote_histories: Vec::new(),
         }
     }
@@ -44,18 +44,19 @@ impl CibBuilder {
     }
 
     fn with_history(mut self, member: usize, history: &str) -> Self {
-        self.members[member - 1].as_mut().expect("the member is there").1 += history;
+        self.cluster_nodes[member - 1].as_mut().expect("the member is there").1 += history;
         self
     }
 
     fn with_attribute(mut self, member: usize, name: &str, value: &str) -> Self {
-        self.members[member - 1].as_mut().expect("the member is there").0 += &nvpair(name, value);
+        self.cluster_nodes[member - 1].as_mut().expect("the member is there").0 +=
+            &nvpair(name, value);
         self
     }
 
     fn to_xml(&self) -> String {
         let mut status = String::new();
-        for (i, member) in self.members.iter().enumerate() {
+        for (i, member) in self.cluster_nodes.iter().enumerate() {
             let n = i + 1;
             let (in_ccm, crmd) =
                 if member.is_some() { ("true", "online") } else { ("false", "offline") };
@@ -179,7 +180,7 @@ fn stopped_history(id: &str) -> String {
     single_op_history(id, "ocf", "Dummy", "monitor", 7, 7)
 }
 
-/// Records a probe on both members that found the resource stopped.
+/// Records a probe on `n1` and `n2` that found the resource stopped.
 fn with_stopped_probes(cluster: CibBuilder, id: &str, class: &str, agent: &str) -> CibBuilder {
     let history = single_op_history(id, class, agent, "monitor", 7, 7);
     cluster.with_history(1, &history).with_history(2, &history)
@@ -296,7 +297,7 @@ transition-key="1:1:0:x"/></lrm_resource>"#,
 }
 
 #[test]
-fn contained_resource_starts_after_container_on_same_node() {
+fn resource_with_container_attribute_starts_after_container_on_same_node() {
     let resources = dummy_xml("box", "") + &dummy_xml("a", &meta_xml("a", "container", "box"));
     let mut cluster = CibBuilder::new(&resources).without_fencing();
     cluster.constraints = r#"<rsc_location id="h" rsc="box" node="n2" score="5"/>"#.to_owned();
@@ -519,8 +520,9 @@ fn removed_resource_has_fail_count_and_history_cleared() {
     trace.expect_action("Resource action: gone delete on n1");
 }
 
-/// A probe found the resource running, and its parameters have changed since. If clearing kept that
-/// entry, a failed start would be retried forever.
+/// The last-failure entry is a probe that found the resource running with older parameters. If
+/// clearing kept that entry, every plan would reset the fail count again, so a failing start would
+/// be retried forever.
 #[test]
 fn cleared_failure_is_not_cleared_again() {
     let found = r#"<lrm_rsc_op id="a_last_failure_0" operation_key="a_monitor_0" operation="monitor"
@@ -542,7 +544,7 @@ op-digest="old"/></lrm_resource>"#;
     assert!(!clears_fail_count(&mut doc));
 }
 
-/// A remote node `r`, connected from the first member, with a resource that has failed there.
+/// A remote node `r`, connected from `n1`, with a resource that has failed there.
 fn cluster_with_failure_on_remote(connection: &str, connection_history: &str) -> CibBuilder {
     let resources = primitive_xml("r", "ocf", "remote", connection) + &dummy_xml("a", "");
     let mut cluster = CibBuilder::new(&resources)

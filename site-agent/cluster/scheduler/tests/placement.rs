@@ -6,7 +6,7 @@ use tierce_cib::time::Moment;
 use tierce_scheduler::simulate::{self, SimulationRequest};
 
 /// A cluster without fencing or probes. Nodes are named `n1`, `n2` and so on.
-struct Scenario {
+struct PlacementScenario {
     strategy: &'static str,
     node_cpus: Vec<u32>,
     resources: String,
@@ -15,8 +15,8 @@ struct Scenario {
     running: Vec<(&'static str, usize)>,
 }
 
-fn build_scenario(cpus: &[u32], resources: &[String], constraints: &[String]) -> Scenario {
-    Scenario {
+fn build_scenario(cpus: &[u32], resources: &[String], constraints: &[String]) -> PlacementScenario {
+    PlacementScenario {
         strategy: "utilization",
         node_cpus: cpus.to_vec(),
         resources: resources.concat(),
@@ -25,7 +25,7 @@ fn build_scenario(cpus: &[u32], resources: &[String], constraints: &[String]) ->
     }
 }
 
-impl Scenario {
+impl PlacementScenario {
     fn cib_xml(&self) -> String {
         let pair =
             |id: &str, n: &str, v: &str| format!(r#"<nvpair id="{id}" name="{n}" value="{v}"/>"#);
@@ -106,7 +106,8 @@ fn clone_xml(id: &str, inner: &str, meta: &[(&str, &str)]) -> String {
 
 fn colocation_xml(dependent: &str, primary: &str) -> String {
     format!(
-        r#"<rsc_colocation id="c-{dependent}-{primary}" rsc="{dependent}" with-rsc="{primary}" score="INFINITY"/>"#
+        "<rsc_colocation id=\"c-{dependent}-{primary}\" rsc=\"{dependent}\" \
+         with-rsc=\"{primary}\" score=\"INFINITY\"/>"
     )
 }
 
@@ -178,7 +179,7 @@ fn assignment_order_follows_own_and_primary_scores() {
         build_scenario(&[9, 9], &resources, &constraints).planned_starts(),
         ["a n1", "c n1", "b n1"]
     );
-    // The primary does not inherit the dependent's rank.
+    // The high score of the dependent `c` does not move its primary `a` forward in the order.
     let constraints =
         [location_xml("b", "n1", "4"), location_xml("c", "n1", "6"), colocation_xml("c", "a")];
     assert_eq!(

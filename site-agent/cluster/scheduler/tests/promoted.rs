@@ -10,7 +10,7 @@ struct PromotionScenario {
     first_node_attributes: String,
     clone_meta: String,
     operations: &'static str,
-    /// History entries on `n1`.
+    /// History entries of the database on `n1` that follow its promotion.
     ops_after_promotion: String,
     promotion_scores: [&'static str; 2],
     extra_resources: &'static str,

@@ -320,7 +320,8 @@ start="{start}"/></rule>"#
 
 #[test]
 fn a_date_without_an_offset_is_local_time() {
-    // 22:13:20 of 14 November 2023 in UTC: in local time, an hour to the east, 23:13:20.
+    // The test time is 2023-11-14 22:13:20 UTC, which is before the rule's start. In a zone one
+    // hour to the east it is 23:13:20, which is after it.
     let rule = r#"<rule id="r"><date_expression id="d" operation="gt"
 start="2023-11-14 23:00:00"/></rule>"#;
     let east = Moment::from_epoch(fixed_time().epoch_seconds(), 3600).expect("a moment");

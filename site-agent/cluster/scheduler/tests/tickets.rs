@@ -22,8 +22,8 @@ struct RecordedOp {
     status: i32,
 }
 
-/// Two nodes. `a` and `b` run on `n1` and need ticket T, with `b` ordered after `a`. `other` needs
-/// no ticket.
+/// Two nodes. `a` and `b` run on `n1` and need the ticket named `T`, with `b` ordered after `a`.
+/// `other` needs no ticket.
 #[derive(Clone)]
 struct SiteFixture {
     has_quorum: bool,
@@ -380,8 +380,8 @@ fn assert_replan_matches_full_pass(text: &str, name: &str) -> usize {
                 granted.unwrap_or(was_granted),
                 standby.unwrap_or(was_standby),
             );
-            // The simulation would use `execution-date`, so the two plans would be for different
-            // times.
+            // Skip CIBs with an `execution-date`. The full simulation plans for that date, while
+            // `prepared` plans for `fixed_time`, so their graphs may differ.
             if doc.root().attr("execution-date").is_none() {
                 let plan = prepared.plan().expect("it can be planned");
                 assert_eq!(plan.graph_xml(), full.graph_xml, "{name}: {option} {ticket}");
@@ -409,8 +409,8 @@ fn replanning_after_ticket_change_matches_full_pass() {
     assert!(count > 100, "only {count} changes were compared");
 }
 
-/// A release may also contain notifications and probes. A start or migration would hold the ticket
-/// longer than its resources need to stop.
+/// Besides stops, a release may contain steps such as notifications and probes. It must contain no
+/// start or migration, because waiting for one would delay giving the ticket back.
 fn assert_release_starts_nothing(plan: &Plan<'_>, ticket: &str, name: &str) {
     let release = plan.release_plan(ticket);
     for step in plan.steps().iter().filter(|s| release.step_numbers.contains(&s.number)) {
@@ -478,7 +478,10 @@ fn release_and_start_guard_cover_indirect_ticket_dependents() {
             SiteFixture::new().with_op("other", "stop", 0, 0).cib_xml(true),
         ))
         .unwrap();
-        let guarded = |job: &Job| matches!(&job.kind, JobKind::Operation(start) if start.required_tickets == ["T"]);
+        let guarded = |job: &Job| match &job.kind {
+            JobKind::Operation(start) => start.required_tickets == ["T"],
+            _ => false,
+        };
         assert!(
             schedule(&mut doc, fixed_time()).unwrap().jobs().iter().any(guarded),
             "{constraint}"

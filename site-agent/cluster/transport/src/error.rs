@@ -1,4 +1,5 @@
-//! Membership errors. Each message states the effect and the next step.
+//! Errors from starting, reconfiguring or calling the membership thread. The messages are written
+//! for operators.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -69,7 +69,8 @@ pub struct Membership {
     submissions: mpsc::Sender<(u64, Message)>,
     commands: mpsc::Sender<TaskCommand>,
     next_tag: AtomicU64,
-    /// On `CLOCK_BOOTTIME`; zero without quorum. Written by the membership thread.
+    /// The end of the quorum lease on `CLOCK_BOOTTIME`, or zero without quorum. The membership
+    /// thread writes it, so that `is_quorate` need not wait for that thread.
     quorate_until_ns: Arc<AtomicU64>,
     thread: Option<JoinHandle<()>>,
 }
@@ -144,7 +145,7 @@ impl Membership {
     /// Lends the quorum lease to another process on this machine.
     ///
     /// Returns the ring and the lease's end on `CLOCK_BOOTTIME`, or `None` without quorum. The
-    /// other nodes wait for that time, whatever happens to this node.
+    /// other nodes do not become quorate without this node before that time, even if it leaves.
     ///
     /// # Errors
     ///

@@ -2,17 +2,18 @@
 //!
 //! The ring itself is the state machine in `tierce-ring`. This crate gives it authenticated
 //! datagrams, knowledge of which nodes reach each other, and a ring number that survives restarts.
-//! It runs on its own thread, so that neither a disk nor the rest of the program can delay the
-//! token. The other nodes would give up a node that is slow here.
+//! The ring runs on its own thread, so that neither a disk nor the rest of the program can delay
+//! the token. The other nodes would exclude a node that delays it.
 //!
-//! The thread has no real-time priority, and needs none to stay in the ring on a busy machine. If
-//! messages must return within a millisecond while all CPUs are busy, give it one in the service's
-//! unit (`CPUSchedulingPolicy=`). We measured a better `nice` value, and it makes no difference.
+//! The thread needs no real-time priority to stay in the ring on a busy machine. If messages must
+//! be delivered within a millisecond while all CPUs are busy, set `CPUSchedulingPolicy=` in the
+//! service's unit. A lower `nice` value made no difference in measurements.
 //!
-//! - [`link`] (core): authenticated datagrams over one to eight networks. No I/O, no clock.
-//! - `store`: the ring number on disk. `sockets`: UDP.
+//! - [`link`]: the sans-I/O protocol for authenticated datagrams over one to eight networks.
+//! - `store`: keeps the ring number on disk.
+//! - `sockets`: sends and receives UDP datagrams.
 //! - `task`: executes the effects of the links and the ring, in order.
-//! - [`Membership`]: the handle. [`EventStream`]: deliveries and views, in one order.
+//! - [`Membership`]: the handle to the thread. Its [`EventStream`] yields deliveries and views.
 //!
 //! Invariants:
 //! - `nothing-waits`: there is no sleep, disk write or lock between a datagram and its answer.

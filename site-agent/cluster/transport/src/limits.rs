@@ -1,15 +1,16 @@
-//! Every bound of this crate, in one place, with its reason.
+//! The size limits, intervals and timeouts of the links and the membership thread.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Redundant networks between two nodes. corosync has the same limit.
+/// The maximum number of redundant networks between two nodes. corosync has the same limit.
 pub const MAX_PATHS: usize = 8;
 
 /// Room for the active key, the next key, and two that an operator forgot to remove.
 pub const MAX_KEYS: usize = 4;
 
-/// In bytes: at least 256 random bits. A corosync `authkey` file fits too.
+/// The allowed length of a site key's secret, in bytes. The minimum gives 256 bits, and the maximum
+/// admits a corosync `authkey` file.
 pub const SECRET_LEN_RANGE: RangeInclusive<usize> = 32..=4_096;
 
 /// The UDP payload that every path must carry: IPv6's minimum MTU less the IP and UDP headers.
@@ -20,46 +21,51 @@ pub const MTU_PROBE_SIZES: [usize; 2] = [1_452, 8_952];
 
 pub const MAX_MTU_PROBE_ATTEMPTS: u8 = 3;
 
-/// The size in use is probed again after this many pings. If something large was sent, it is probed
-/// at once, so that a black hole is found within a second.
+/// A path's current datagram size is probed again after this many pings. After a large datagram was
+/// sent, it is probed with the next ping instead, so that a path that silently drops large
+/// datagrams is detected quickly.
 pub const PINGS_PER_MTU_CHECK: u8 = 40;
 
 pub const MTU_PROBE_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// A GSO batch must fit the size limit of a single UDP datagram.
+/// The kernel takes a batch for segmentation offload (GSO) as one UDP datagram, so a batch must
+/// stay below 64 KiB.
 pub const MAX_BATCH_BYTES: usize = 60_000;
 
-/// `UDP_MAX_SEGMENTS` of older kernels.
+/// The maximum number of datagrams in one batch, which is `UDP_MAX_SEGMENTS` in older kernels.
 pub const MAX_GSO_SEGMENTS: usize = 64;
 
 /// A link message carries exactly one ring packet.
 pub const MAX_MESSAGE_BYTES: usize = tierce_ring::limits::MAX_PACKET_BYTES;
 
-/// The most incomplete messages from one peer. Fragments come in sequence, so there is a second one
-/// only if the first has lost a fragment.
+/// How many partly received messages are kept for each peer. Few are needed: a peer sends one
+/// message after another, so they accumulate only if fragments are lost or reordered.
 pub const MAX_PARTIAL_MESSAGES: usize = 4;
 
-/// In datagrams. Must be a multiple of 64, the word size of the bitmap.
+/// How many datagram counters the replay protection tracks. Must be a multiple of 64, the word size
+/// of its bitmap.
 pub const REPLAY_WINDOW: usize = 8_192;
 
-/// Send times are kept for this many pings. An echo of an older ping does not prove freshness.
+/// Send times are kept for this many pings on each path. An echo of an older ping is ignored,
+/// because it may be a replay.
 pub const PING_HISTORY_LEN: usize = 32;
 
-/// Per path and ping interval. A handshake needs two.
+/// How many extra pings may be sent in direct reply to a peer's pings, per path and ping interval.
+/// A handshake needs two.
 pub const MAX_IMMEDIATE_REPLIES: u8 = 4;
 
 /// A duplicate node is reported after this many pings from a second incarnation of a live peer. A
 /// restart causes only one or two.
 pub const DUPLICATE_NODE_THRESHOLD: u8 = 5;
 
-/// Per ping interval. Each ping from an unverified sender costs a key derivation, and a flood of
-/// them must not starve the ring.
+/// How many pings from senders without a session are processed per ping interval. Each costs a key
+/// derivation, so a flood of them could otherwise starve the ring.
 pub const MAX_UNVERIFIED_PINGS: u16 = 256;
 
 /// Applies separately to link faults and ring alarms. The oldest entry is evicted.
 pub const MAX_RECENT_FAULTS: usize = 32;
 
-/// Counted from the fault's last occurrence.
+/// How long a link fault stays in the status after its last occurrence.
 pub const FAULT_RETENTION: Duration = Duration::from_mins(1);
 
 /// A preferred path must stay up for this long before traffic returns to it.
@@ -71,18 +77,20 @@ pub const RECV_BUFFER_COUNT: usize = 8;
 /// Large enough for the datagrams that the kernel coalesces (GRO).
 pub const RECV_BUFFER_BYTES: usize = 1 << 16;
 
-/// Holds the datagrams that arrive while this process is not scheduled: many times the ring's
-/// window.
+/// The socket buffer must hold the datagrams that arrive while this process is not scheduled. This
+/// size is many times what the ring sends in one token rotation.
 pub const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
-/// A local address may be missing because its interface is not up yet.
+/// How often to retry binding a local address. Binding can fail temporarily, because the interface
+/// may not be up yet.
 pub const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Per socket, so that a flood cannot starve timers and commands.
+/// A socket is read at most this many times in a row, so that a flood cannot starve timers and
+/// commands.
 pub const MAX_CONSECUTIVE_READS: usize = 32;
 
-/// The most submissions of this node that may wait for the ring. Beyond this, the caller waits. The
-/// ring itself would refuse them at four times as many.
+/// When this many local messages are pending in the ring, further senders wait. It is well below
+/// the ring's own limit, at which the ring would refuse them.
 pub const MAX_PENDING_SUBMISSIONS: usize = tierce_ring::limits::MAX_QUEUED_MESSAGES / 4;
 
 pub const MAX_PENDING_SUBMISSION_BYTES: usize = tierce_ring::limits::MAX_QUEUE_BYTES / 2;
@@ -90,7 +98,7 @@ pub const MAX_PENDING_SUBMISSION_BYTES: usize = tierce_ring::limits::MAX_QUEUE_B
 /// Applies to both the submission channel and the command channel.
 pub const TASK_CHANNEL_CAPACITY: usize = 256;
 
-/// A subscriber that falls further behind is dropped, and has to subscribe again.
+/// A subscriber with more unread event batches than this is dropped, and has to subscribe again.
 pub const MAX_UNREAD_BATCHES: usize = 1 << 14;
 
 pub const MAX_SUBSCRIBERS: usize = 64;
@@ -98,6 +106,7 @@ pub const MAX_SUBSCRIBERS: usize = 64;
 /// A graceful leave normally takes one rotation of the token.
 pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often the end of the quorum lease is published to programs. Even with the shortest token
-/// timeout, the lease lasts at least 58 ms from the token's last visit.
+/// How often the quorum deadline that `Membership::is_quorate` reads is refreshed. This is frequent
+/// enough, because even with the shortest token timeout the lease lasts at least 58 ms from the
+/// token's last visit.
 pub const QUORUM_PUBLISH_INTERVAL: Duration = Duration::from_millis(25);

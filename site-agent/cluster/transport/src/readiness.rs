@@ -1,7 +1,7 @@
-//! Waits until a descriptor is readable, without other wake-ups.
+//! Registers sockets and timers with Tokio for readability only, to save CPU time on an idle node.
 //!
-//! Tokio's own sockets also wake up whenever a packet has been sent, which happens with every
-//! token. Its timers wake up several times before they expire. An idle node would do that all day.
+//! Tokio's own sockets also wake the thread whenever a packet has been sent, which happens at every
+//! token visit. Its own timers wake the thread several times before they expire.
 
 #![allow(unsafe_code)]
 
@@ -29,8 +29,8 @@ impl FdOwner for UdpSocket {}
 
 /// Must be called inside a Tokio runtime.
 pub(crate) fn register_readable<T: FdOwner>(owner: T) -> io::Result<AsyncFd<T>> {
-    // SAFETY: an owner's descriptor stays open and the same until it is dropped, which is after
-    // `AsyncFd` has taken it off the runtime's list.
+    // SAFETY: `FdOwner` guarantees that the descriptor stays open and unchanged until `owner` is
+    // dropped. `AsyncFd` deregisters the descriptor before it drops `owner`.
     let registered = unsafe { AsyncFd::register_with_interest(owner, Interest::READABLE) };
     registered.map_err(io::Error::from)
 }

@@ -1,4 +1,5 @@
-//! The settings of a node's membership.
+//! Validates the settings with which a node joins its ring, and derives the link settings from
+//! them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,7 +20,8 @@ pub struct Settings {
     /// The site's keys, the newest last. To change keys, add the new one on each node, then remove
     /// the old one on each: a key is used as soon as all nodes that can be reached know it.
     pub keys: Vec<SiteKey>,
-    /// Holds the ring sequence number. Locked while the membership runs.
+    /// The directory in which the ring sequence number is stored. It is locked while the membership
+    /// thread runs.
     pub state_dir: PathBuf,
 }
 

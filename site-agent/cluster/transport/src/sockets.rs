@@ -42,7 +42,8 @@ struct Socket {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SendOutcome {
-    /// Sent or dropped. The ring retransmits lost packets.
+    /// The datagrams were sent or lost. The caller need not know which, because the ring
+    /// retransmits lost packets.
     SentOrDropped,
     /// The local interface returned `EMSGSIZE`.
     TooLarge,
@@ -57,7 +58,8 @@ impl Sockets {
         Ok(sockets)
     }
 
-    /// Switches to other addresses, and keeps the sockets that stay. An error changes nothing.
+    /// Replaces the local addresses, and reuses the socket of each address that is still listed.
+    /// Fails, without changing anything, if none of the addresses can be bound.
     pub(crate) fn rebind(&mut self, addresses: &[SocketAddr]) -> Result<(), MembershipError> {
         let mut slots = Vec::new();
         let mut last_error = None;
@@ -167,7 +169,8 @@ impl Sockets {
                 Err(cause) if cause.raw_os_error() == Some(nix::libc::EMSGSIZE) => {
                     return SendOutcome::TooLarge;
                 }
-                // The interface cannot segment batches, so send datagrams one by one from now on.
+                // quinn-udp has just found that the interface lacks segmentation offload, and has
+                // disabled it. Retry the same bytes, one datagram at a time.
                 Err(_) if is_segmented && socket.state.max_gso_segments() < max_segments => {}
                 _ => rest = later,
             }
@@ -184,7 +187,8 @@ impl Socket {
             socket.set_only_v6(true)?;
         }
         socket.bind(&address.into())?;
-        // Exceeding the system's limit needs privileges. Without them, we take what we can get.
+        // Forcing a buffer size above the system's limit needs `CAP_NET_ADMIN`. Without it, fall
+        // back to the ordinary option, which the kernel caps at that limit.
         if setsockopt(&socket, sockopt::RcvBufForce, &SOCKET_BUFFER_BYTES).is_err() {
             let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
         }

@@ -22,7 +22,8 @@ use crate::error::MembershipError;
 
 const FILE_NAME: &str = "ring-number";
 const FORMAT_TAG: &str = "tierce-ring-number-1";
-/// Meanwhile the ring continues with the numbers that are already reserved.
+/// The delay before a failed write is retried. Meanwhile the ring continues with the sequence
+/// numbers that are already reserved.
 const WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]

@@ -172,8 +172,8 @@ impl MembershipTask {
         for path in 0..self.sockets.path_count() {
             for _ in 0..MAX_CONSECUTIVE_READS {
                 let (links, at) = (&mut self.links, now());
-                let more = self.sockets.receive(path, |source, octets| {
-                    links.step(at, link::Input::Datagram { path, source, bytes: octets });
+                let more = self.sockets.receive(path, |source, bytes| {
+                    links.step(at, link::Input::Datagram { path, source, bytes });
                 });
                 if !more {
                     break;
@@ -203,7 +203,8 @@ impl MembershipTask {
         self.quorum_published_at = now;
     }
 
-    /// Loops because the effects of the links and the ring are each other's inputs.
+    /// Executes the effects of the links and the ring until none is left. This needs a loop,
+    /// because each one's effects become inputs of the other.
     fn drain_effects(&mut self) {
         loop {
             let now = now();
@@ -237,13 +238,14 @@ impl MembershipTask {
             link::Effect::Message { from, message } => {
                 self.ring.step(now, Input::Received { from, bytes: message });
             }
-            link::Effect::ReachabilityChanged { node, reachability: reach } => {
-                tracing::info!(node_id = %node, state = reach.as_str(), "link to node changed");
+            link::Effect::ReachabilityChanged { node, reachability } => {
+                tracing::info!(node_id = %node, state = reachability.as_str(), "link to node \
+                     changed");
                 self.ring.step(
                     now,
                     Input::Reachability {
                         node,
-                        is_reachable: reach == Reachability::Bidirectional,
+                        is_reachable: reachability == Reachability::Bidirectional,
                     },
                 );
             }
@@ -330,7 +332,8 @@ impl MembershipTask {
     }
 
     fn complete_submission(&mut self, tag: u64) {
-        // Messages are delivered in order, so the match is the first entry unless it was refused.
+        // This search is cheap: messages are delivered in order, so the match is the first entry
+        // unless the message was refused.
         if let Some(index) = self.pending_submissions.iter().position(|pending| pending.tag == tag)
             && let Some(completed) = self.pending_submissions.remove(index)
         {

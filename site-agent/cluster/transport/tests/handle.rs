@@ -25,7 +25,8 @@ fn loopback_settings(local_id: u32, dir: &Path) -> Settings {
     }
 }
 
-/// The timeout is generous, for loaded machines.
+/// Skips events until `matcher` returns `Some`. Panics after 20 s, which leaves room for a heavily
+/// loaded machine.
 async fn wait_for_event<T>(events: &mut EventStream, matcher: impl Fn(Event) -> Option<T>) -> T {
     let found = async {
         loop {

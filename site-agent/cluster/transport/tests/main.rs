@@ -1,4 +1,5 @@
-//! Links in memory, and the handle on loopback. `tests/ring-node` tests real nodes.
+//! Tests the links on a simulated network, and the `Membership` handle over loopback sockets. Tests
+//! with separate node processes are in the workspace's `tests/ring-node`.
 #![allow(clippy::unwrap_used)] // all of it is test code
 
 mod handle;

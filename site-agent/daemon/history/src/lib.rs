@@ -1,13 +1,16 @@
-//! A site's history of decisions, in a sled database. Safety never depends on it.
+//! The history index: a sled database with the ledger's decisions, which operators can query.
+//! Safety never depends on it.
 //!
 //! The *mark* is the position in the ledger that the index has reached. The mark and the rows
 //! change in one atomic batch, so the caller continues from the mark after a crash.
 //!
-//! After a power cut or damage, `needs_rebuild` is set and the mark is zero. Readable rows stay,
-//! because the journal may not reach back as far. Writing them again is harmless. A damaged
+//! After a power cut or damage, `needs_rebuild` is set and the mark is zero. The caller then
+//! inserts the entries of its journal again. Rows that survived a power cut are kept, because the
+//! journal may no longer have the oldest entries, and inserting a row twice is harmless. A damaged
 //! database is renamed to `index.damaged-N` for inspection.
 //!
-//! The directory has `format-N` (an empty marker), `index/` (sled) and `session`.
+//! The directory contains `format-N` (an empty file that names the format version), `index/` (the
+//! sled database) and `session` (how the last run ended).
 #![forbid(unsafe_code)]
 
 mod error;
@@ -19,16 +22,18 @@ use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
-pub use crate::error::{Damage, IndexError};
+pub use crate::error::{DatabaseDamage, IndexError};
 use crate::session::{SessionFile, SessionState};
 
 const SLED_DIR: &str = "index";
 const DAMAGED_DIR_PREFIX: &str = "index.damaged-";
-/// The version is in a file's name, because sled writes to a database when it opens it.
+/// The format version is stored in the name of a marker file, so that it can be checked without
+/// opening the database. sled writes to every database that it opens.
 const FORMAT_PREFIX: &str = "format-";
-/// The version of the keys and of the caller's rows.
+/// Covers the encoding of the keys and of the rows that the caller stores.
 const FORMAT_VERSION: &str = "1";
-/// The key of the mark. Every database has it from its first opening. It sorts before all rows.
+/// The key of the mark, which is the last ledger index that the database has recorded. The key is
+/// written when the database is created, and sorts before all rows.
 const MARK_KEY: &[u8] = &[0];
 
 /// The key of a history row. Keys sort in ledger order.
@@ -57,7 +62,8 @@ impl HistoryKey {
 #[derive(Debug)]
 pub struct OpenedIndex {
     pub index: Index,
-    /// The mark is zero, so the caller must add all entries that its journal still has.
+    /// If true, `last_applied_index` is zero, and the caller must insert all ledger entries that
+    /// its journal still has.
     pub needs_rebuild: bool,
     /// The new location of the previous database, if it was found damaged.
     pub quarantine_path: Option<PathBuf>,
@@ -69,8 +75,6 @@ pub struct Index {
     session: SessionFile,
     db: sled::Db,
 }
-
-// --- opening ------------------------------------------------------------------------------------
 
 impl Index {
     /// Opens or creates the index in `dir`. A damaged database is quarantined and replaced.
@@ -105,7 +109,8 @@ impl Index {
             matches!(last, Some(SessionState::Damaged)) || attempts >= limits::MAX_OPEN_ATTEMPTS;
         let mut quarantine_path = None;
         if existed && is_damaged {
-            quarantine_path = Some(quarantine_database(dir, &Damage::PreviousSessionFailed)?);
+            quarantine_path =
+                Some(quarantine_database(dir, &DatabaseDamage::PreviousSessionFailed)?);
         }
         let attempts = if is_damaged { 1 } else { attempts + 1 };
         session
@@ -116,26 +121,28 @@ impl Index {
             Some(SessionState::Closed(checksum)) if existed && quarantine_path.is_none() => {
                 let found = checksum_dir(&dir.join(SLED_DIR)).map_err(io_error("reading it"))?;
                 if found != checksum {
-                    quarantine_path = Some(quarantine_database(dir, &Damage::ChecksumMismatch)?);
+                    quarantine_path =
+                        Some(quarantine_database(dir, &DatabaseDamage::ChecksumMismatch)?);
                 }
                 found == checksum
             }
             _ => false,
         };
         let expected = match last {
-            _ if !existed || quarantine_path.is_some() => ExpectedState::New,
-            _ if closed_cleanly => ExpectedState::CleanShutdown,
-            Some(SessionState::Open) => ExpectedState::UncleanShutdown,
-            _ => ExpectedState::OpenInterrupted,
+            _ if !existed || quarantine_path.is_some() => ExpectedDbState::New,
+            _ if closed_cleanly => ExpectedDbState::CleanShutdown,
+            Some(SessionState::Open) => ExpectedDbState::UncleanShutdown,
+            _ => ExpectedDbState::OpenInterrupted,
         };
-        // A system error, such as a lock that is still held, does not count as a crash.
+        // Take the attempt back after a system error, such as a lock that is still held. Only
+        // crashes count towards `MAX_OPEN_ATTEMPTS`.
         let opened = open_sled(dir, expected)
             .inspect_err(|_| drop(session.write_state(SessionState::Opening(attempts - 1))));
         let db = match opened? {
             Ok(db) => db,
             Err(damage) => {
                 quarantine_path = Some(quarantine_database(dir, &damage)?);
-                open_sled(dir, ExpectedState::New)?
+                open_sled(dir, ExpectedDbState::New)?
                     .map_err(|damage| IndexError::Damaged { dir: dir.to_path_buf(), damage })?
             }
         };
@@ -158,7 +165,7 @@ impl Index {
         Ok(OpenedIndex { index, needs_rebuild: !trusted, quarantine_path })
     }
 
-    /// Syncs everything and closes cleanly, so that the next opening can trust it.
+    /// Syncs and closes the database, and records its checksum so that the next open can trust it.
     ///
     /// # Errors
     ///
@@ -205,18 +212,18 @@ fn wait_for_sled_unlock(dir: &Path) {
 }
 
 #[derive(Clone, Copy)]
-enum ExpectedState {
+enum ExpectedDbState {
     New,
-    /// The database may not have been initialized, so the mark may be missing.
+    /// The database may not have been initialized, so `MARK_KEY` may be missing.
     OpenInterrupted,
-    /// The mark must exist. There is no checksum, so all rows must be read.
+    /// `MARK_KEY` must exist. No checksum was recorded, so all rows must be read to find damage.
     UncleanShutdown,
     /// The checksum matched, so the rows need not be read.
     CleanShutdown,
 }
 
-/// One checksum over all files of the database, including their names. With damaged files, sled
-/// either panics or silently loses data. So it never sees files that have changed.
+/// Computes one checksum over the names and contents of the files in `dir`. The checksum detects
+/// damage before sled opens the files, because sled would panic or silently lose data.
 fn checksum_dir(dir: &Path) -> io::Result<u32> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir)? {
@@ -243,16 +250,19 @@ fn checksum_dir(dir: &Path) -> io::Result<u32> {
     Ok(sum)
 }
 
-/// After an unclean shutdown there is no checksum, and sled finds damage only when it reads that
-/// part. So we read everything once here, where a crash is counted.
-fn verify_database(db: &sled::Db, expected: ExpectedState) -> Result<(), Damage> {
+/// Checks that a used database has `MARK_KEY`, and inserts the key into a new one.
+///
+/// Unless the database is new or was closed cleanly, this also reads every row, because sled finds
+/// damage only when it reads the damaged part. If sled then crashes the process, the crash counts
+/// as a failed open, and `MAX_OPEN_ATTEMPTS` of those quarantine the database.
+fn verify_database(db: &sled::Db, expected: ExpectedDbState) -> Result<(), DatabaseDamage> {
     if !db.contains_key(MARK_KEY)? {
-        if matches!(expected, ExpectedState::UncleanShutdown | ExpectedState::CleanShutdown) {
-            return Err(Damage::UnexpectedlyEmpty);
+        if matches!(expected, ExpectedDbState::UncleanShutdown | ExpectedDbState::CleanShutdown) {
+            return Err(DatabaseDamage::UnexpectedlyEmpty);
         }
         db.insert(MARK_KEY, &0_u64.to_be_bytes())?;
     }
-    if matches!(expected, ExpectedState::UncleanShutdown | ExpectedState::OpenInterrupted) {
+    if matches!(expected, ExpectedDbState::UncleanShutdown | ExpectedDbState::OpenInterrupted) {
         db.iter().try_for_each(|row| row.map(drop))?;
     }
     Ok(())
@@ -260,7 +270,10 @@ fn verify_database(db: &sled::Db, expected: ExpectedState) -> Result<(), Damage>
 
 /// The outer error comes from the operating system and says nothing about the database. The inner
 /// error is damage.
-fn open_sled(dir: &Path, expected: ExpectedState) -> Result<Result<sled::Db, Damage>, IndexError> {
+fn open_sled(
+    dir: &Path,
+    expected: ExpectedDbState,
+) -> Result<Result<sled::Db, DatabaseDamage>, IndexError> {
     let opened = catch_unwind(AssertUnwindSafe(|| {
         let db = sled::Config::new()
             .path(dir.join(SLED_DIR))
@@ -271,15 +284,16 @@ fn open_sled(dir: &Path, expected: ExpectedState) -> Result<Result<sled::Db, Dam
         verify_database(&db, expected).map(|()| db)
     }));
     match opened {
-        Ok(Err(Damage::Sled(sled::Error::Io(source)))) if is_os_error(&source) => {
+        Ok(Err(DatabaseDamage::Sled(sled::Error::Io(source)))) if is_os_error(&source) => {
             Err(IndexError::Io { operation: "opening it", dir: dir.to_path_buf(), source })
         }
         Ok(result) => Ok(result),
-        Err(_) => Ok(Err(Damage::Panicked)),
+        Err(_) => Ok(Err(DatabaseDamage::Panicked)),
     }
 }
 
-/// A system error has an error number. The errors that sled creates for bad data do not.
+/// Tells system errors from the I/O errors that sled creates for bad data, which have no error
+/// number. sled's failure to lock its file has no number either, so it is recognized by its text.
 fn is_os_error(error: &io::Error) -> bool {
     error.raw_os_error().is_some() || error.to_string().contains("acquire lock")
 }
@@ -287,7 +301,7 @@ fn is_os_error(error: &io::Error) -> bool {
 /// Renames the database directory and returns its new path. Deletes the oldest quarantined
 /// databases beyond `MAX_QUARANTINED_INDEXES`.
 #[expect(clippy::disallowed_methods, reason = "moves a directory that may be lost")]
-fn quarantine_database(dir: &Path, damage: &Damage) -> Result<PathBuf, IndexError> {
+fn quarantine_database(dir: &Path, damage: &DatabaseDamage) -> Result<PathBuf, IndexError> {
     let io_error = |source| IndexError::Io {
         operation: "renaming the damaged database",
         dir: dir.to_path_buf(),
@@ -315,11 +329,9 @@ fn quarantine_database(dir: &Path, damage: &Damage) -> Result<PathBuf, IndexErro
     Ok(to)
 }
 
-// --- use ----------------------------------------------------------------------------------------
-
 impl Index {
-    /// Stores the rows of one ledger entry and moves the mark to it, atomically. The change is
-    /// durable after [`Index::sync`].
+    /// Stores the rows of one ledger entry and sets `last_applied_index` to `log_index`,
+    /// atomically. The change is durable after [`Index::sync`].
     ///
     /// # Errors
     ///
@@ -374,7 +386,7 @@ impl Index {
         Ok(rows)
     }
 
-    /// Returns the mark, which is zero for a new or untrusted index.
+    /// Returns the log index of the last inserted entry, or zero if a rebuild has yet to begin.
     ///
     /// # Errors
     ///
@@ -384,8 +396,8 @@ impl Index {
         Ok(mark.and_then(|bytes| bytes.as_ref().try_into().ok()).map_or(0, u64::from_be_bytes))
     }
 
-    /// Makes everything durable. sled's own flush never calls fsync, so we sync its file here. Call
-    /// it about once a minute, to limit what a power cut forces us to rebuild.
+    /// Makes all changes durable. sled's own flush never calls fsync, so this also syncs sled's
+    /// file. Call this about once a minute, to limit the rows that a power cut can lose.
     ///
     /// # Errors
     ///

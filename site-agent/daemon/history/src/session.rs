@@ -1,12 +1,12 @@
 //! The index's session file, which records how the last run ended.
 //!
-//! sled never syncs. So after a power cut its contents are unreliable, even if it opens. If only
-//! the process was killed, they are fine, because the kernel still has them. The boot id tells the
-//! two cases apart.
+//! sled never calls fsync, so after a power cut the database is unreliable, even if it opens. If
+//! only the process was killed, the database is intact, because the kernel still has the written
+//! data. The boot id in the session file tells the two cases apart.
 //!
-//! A damaged sled database may also panic when it is opened, which ends the process. So each
-//! attempt is recorded first. An index on which attempts have died is set aside, or it would crash
-//! the process for ever.
+//! Opening a damaged database may also crash the process. Each attempt to open is therefore
+//! recorded first. After `MAX_OPEN_ATTEMPTS` unfinished attempts the database is quarantined,
+//! because it would otherwise crash the process at every start.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Read};
@@ -49,7 +49,8 @@ impl SessionFile {
             Err(TryLockError::WouldBlock) => return Ok(None),
             Err(TryLockError::Error(e)) => return Err(e),
         }
-        // Without a boot id, every start looks like one after a power cut. That only costs time.
+        // Without a boot id, every unclean shutdown is treated as a power cut. That is safe, and
+        // only costs a rebuild of the index.
         let boot_id = tierce_sys::boot_id().unwrap_or_default();
         Ok(Some(SessionFile { file, boot_id }))
     }

@@ -1,5 +1,5 @@
-//! The index answers queries, and can be rebuilt after any damage.
-#![allow(clippy::unwrap_used)] // all of it is test code
+//! Tests queries of the history index, and its recovery after crashes, power cuts and damage.
+#![allow(clippy::unwrap_used)] // the helpers are test code too
 
 use std::path::Path;
 use std::time::Duration;
@@ -49,8 +49,8 @@ fn newest_keys(index: &Index, limit: usize) -> Vec<HistoryKey> {
 #[test]
 fn rows_are_paginated_newest_first() {
     let dir = tempdir_on_disk();
-    let OpenedIndex { index, needs_rebuild, quarantine_path: set_aside } = open_index(dir.path());
-    assert!(needs_rebuild && set_aside.is_none(), "a new index needs a rebuild");
+    let OpenedIndex { index, needs_rebuild, quarantine_path } = open_index(dir.path());
+    assert!(needs_rebuild && quarantine_path.is_none(), "a new index needs a rebuild");
     assert_eq!(newest_keys(&index, 10), []);
     fill_index(&index, 2);
     assert_eq!(
@@ -78,12 +78,12 @@ fn index_needs_rebuild_after_power_cut_but_not_after_close_or_kill() {
     assert_eq!(opened.index.last_applied_index().unwrap(), 300);
     opened.index.sync().unwrap();
     drop(opened);
-    // Not closed, same boot id: the process was killed.
+    // An index that was left open under the current boot id looks like a killed process.
     let opened = open_index(dir.path());
     assert!(!opened.needs_rebuild);
     opened.index.sync().unwrap();
     drop(opened);
-    // Not closed, different boot id: a power cut.
+    // Simulate a power cut: the index was left open under a different boot id.
     let session = dir.path().join("session");
     let text = std::fs::read_to_string(&session).unwrap();
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
@@ -121,7 +121,8 @@ fn damaged_index_is_quarantined_and_old_quarantines_are_pruned() {
     let dir = tempdir_on_disk();
     let mut rng = seeded_rng();
     for round in 1..=6 {
-        // Random, empty and truncated files, each after a clean and an unclean shutdown.
+        // The six rounds cover a random, an empty and a truncated file, each after a clean and
+        // after an unclean shutdown.
         let opened = damage_and_open(dir.path(), round % 2 == 0, |bytes| match round % 3 {
             0 => bytes.iter_mut().for_each(|byte| *byte = rng.next_u64() as u8),
             1 => bytes.clear(),
@@ -157,7 +158,7 @@ fn bit_flip_after_clean_shutdown_quarantines_index() {
 #[test]
 fn damage_after_unclean_shutdown_never_returns_corrupt_rows() {
     let mut rng = seeded_rng();
-    let mut set_aside = 0;
+    let mut quarantined_count = 0;
     for _ in 0..6 {
         let dir = tempdir_on_disk();
         let opened = damage_and_open(dir.path(), false, |bytes| {
@@ -166,14 +167,14 @@ fn damage_after_unclean_shutdown_never_returns_corrupt_rows() {
                 bytes[rng.below(used) as usize] ^= 0x55;
             }
         });
-        set_aside += u32::from(opened.quarantine_path.is_some());
+        quarantined_count += u32::from(opened.quarantine_path.is_some());
         for before in [None, Some(history_key(151, 0))] {
             for (key, value) in opened.index.newest_rows(before, 10_000).unwrap() {
                 assert_eq!(value, format!("{}.{}", key.log_index, key.row_number).into_bytes());
             }
         }
     }
-    println!("{set_aside} of 6 set aside");
+    println!("{quarantined_count} of 6 set aside");
 }
 
 #[test]

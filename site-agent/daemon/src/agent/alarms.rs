@@ -14,13 +14,13 @@ use crate::limits::{
     MAX_PENDING_DUMPS, MAX_START_REPORT_ATTEMPTS, MEMBER_LIVENESS_TIMEOUT, MIN_FREE_BYTES_FOR_DUMP,
 };
 
-/// Dumps the flight recorder, one dump at a time. Failures come in bursts, and a thread for each
-/// would use more memory than the rest of the agent.
+/// The task dumps the flight recorder once per request, one dump at a time. Failures come in
+/// bursts, and a thread per dump would use more memory than the rest of the agent.
 pub(super) fn spawn_dump_task(dir: PathBuf) -> mpsc::Sender<String> {
     let (request_tx, mut request_rx) = mpsc::channel::<String>(MAX_PENDING_DUMPS);
     tokio::spawn(async move {
         while let Some(reason) = request_rx.recv().await {
-            // The ledger needs the last free space more than a dump does.
+            // Skip the dump on a nearly full disk, because the ledger needs the remaining space.
             let disk = dir.parent().and_then(|data| nix::sys::statvfs::statvfs(data).ok());
             let free = disk.filter(|disk| disk.blocks() > 0);
             if free
@@ -73,13 +73,11 @@ impl Agent {
         self.record_incident(&reason, alarm.to_string());
     }
 
-    // ----- start results ------------------------- -----------------------------------------------
-
     /// Records the result locally. Writes it to the ledger if the start failed or an operator may
     /// be waiting for it.
     pub(super) fn publish_start_result(&mut self, ticket: TicketId, report: &StartReport) {
         self.shared.state().start_reports.insert(ticket, report.clone());
-        // Always report a failure, because other sites show it.
+        // A failure is always written to the ledger, because the status at other sites shows it.
         if self.unreported_grants.get(&ticket) != Some(&report.term) && report.result.is_ok() {
             return;
         }
@@ -87,15 +85,15 @@ impl Agent {
         let Ok(name) = self.shared.ticket_name(ticket).parse::<TicketName>() else { return };
         let result = TicketUpdate::Start(Some(report.clone()));
         let (shared, permits) = (self.shared.clone(), self.ledger_command_permits.clone());
-        let mut secrets = self.redactor.clone();
+        let mut redactor = self.redactor.clone();
         tokio::spawn(async move {
             let Ok(_permit) = permits.acquire_owned().await else { return };
-            // Publish the fault first. A waiting command must not see "running" before
-            // "unreachable".
+            // If clients cannot reach the service, publish that fault before the start result.
+            // Otherwise an operator's command that waits for the start would report success.
             let unreachable =
                 shared.local_fault(name.as_str()).await.filter(Fault::cuts_off_clients);
             let unreachable = unreachable
-                .map(|f| f.for_ledger(|reason| Arc::make_mut(&mut secrets).redact_text(reason)));
+                .map(|f| f.for_ledger(|reason| Arc::make_mut(&mut redactor).redact_text(reason)));
             let unreachable = unreachable.map(|fault| TicketUpdate::Fault(Some(fault)));
             for update in unreachable.into_iter().chain([result]) {
                 let command = Command::record_ticket(&name, &shared.member_name, update);
@@ -113,8 +111,6 @@ impl Agent {
             }
         });
     }
-
-    // ----- the service manager's watchdog --------------------------------------------------------
 
     /// Feeds the watchdog only after the member has answered, so a stuck member counts as a hang.
     pub(super) fn feed_watchdog(&self) {

@@ -14,7 +14,8 @@ use crate::limits::TICK_INTERVAL;
 use crate::shared::AgentContext;
 use crate::snapshot::MemberSnapshot;
 
-/// Runs until root may be mounted.
+/// Keeps the boot status up to date until the root file system may be mounted. Returns at once if
+/// no root ticket is configured.
 pub(super) async fn report_boot_status(shared: Arc<AgentContext>) {
     let Some(name) = shared.config().root_ticket().map(|t| t.name.clone()) else { return };
     let mut changed = shared.change_counter.subscribe();

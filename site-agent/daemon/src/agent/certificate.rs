@@ -1,4 +1,4 @@
-//! The member's certificate, and the authority's revocations.
+//! Renews the member's certificate, and fetches the authority's revocation list.
 //!
 //! The agent renews the certificate when a third of its lifetime is left, and raises an alarm if
 //! that fails. Every node does this, so a node that stands by for months still has a valid
@@ -22,8 +22,8 @@ use crate::shared::AgentContext;
 
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_hours(1);
 const REVOCATION_FETCH_INTERVAL: Duration = Duration::from_mins(10);
-/// Applies after a peer refused our certificate, and after a membership change, which may revoke
-/// certificates.
+/// The wait before an extra fetch of the revocation list. Such a fetch follows a peer's refusal of
+/// our certificate, or a membership change, which may revoke certificates.
 const REVOCATION_FETCH_DELAY: Duration = Duration::from_secs(10);
 
 impl Agent {
@@ -79,8 +79,9 @@ impl Agent {
         self.next_revocation_fetch = Instant::now() + REVOCATION_FETCH_DELAY;
     }
 
-    /// Another member refuses our certificate. We trust only the authority's own list, so fetch
-    /// that, but at most once in ten seconds.
+    /// Handles a peer's claim that our certificate is revoked. Only the authority's own list is
+    /// trusted, so this schedules a fetch of that list. The delay limits how often a peer can cause
+    /// a fetch.
     pub(super) fn handle_revocation_notice(&mut self) {
         self.next_revocation_fetch =
             self.next_revocation_fetch.min(Instant::now() + REVOCATION_FETCH_DELAY);
@@ -109,7 +110,8 @@ fn stop_if_revoked(shared: &AgentContext) {
     }
 }
 
-/// Keeps the certificate valid while the agent stands by. Also loads one that an operator replaced.
+/// Keeps the certificate and the revocation list current while the agent is on standby. Also loads
+/// a certificate that an operator has replaced on disk.
 pub(super) async fn run_renewal_loop(link: &Link, config: &Config) {
     loop {
         let renewed = match parse_tenant(config).map(|tenant| link.reload_tenant(&tenant)) {
@@ -132,7 +134,8 @@ async fn renew_if_due(link: &Link, config: &Config) -> Result<(), CertificateErr
     let certificate = link.local_certificates().into_iter().find(|c| c.identity.tenant == tenant);
     let Some(info) = certificate.filter(|c| c.is_expiring(now)) else { return Ok(()) };
     if link.is_local_certificate_revoked(&tenant) {
-        return Ok(()); // a revoked member with the CA directory could readmit itself
+        // Do not renew: a revoked member that has the CA directory would readmit itself.
+        return Ok(());
     }
     renew_certificate(link, config, &tenant).await.map_err(|cause| CertificateError::NotRenewed {
         remaining: info.remaining_lifetime(now),

@@ -1,10 +1,11 @@
-//! Keeps the tickets in the ledger in line with those in the file.
+//! Reloads agent.toml, and writes its tickets and lease timing to the ledger.
 //!
-//! Only the first site by name creates tickets that are in the file but not in the ledger. So two
-//! files that differ do not overwrite each other in turn. A policy that differs only raises an
-//! alarm. The ledger's policy applies until a command or a reload changes it.
+//! Only the site whose name sorts first creates the configured tickets that the ledger lacks, so
+//! that sites with different configurations do not overwrite each other in turn. If a ticket's
+//! configured policy differs from the ledger's, that site only raises an alarm. The ledger's policy
+//! applies until a command or a reload changes it.
 //!
-//! The lease times follow the files as well, once all sites have the same ones.
+//! The configured lease timing is written to the ledger once all sites have the same configuration.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +17,7 @@ use tierce_remedy::{Tierce, Verb, remedy};
 use tierce_ticket::command::{Command, Outcome, RefusalCode};
 use tierce_ticket::entry::Policy;
 use tierce_ticket::ids::{MemberName, TicketName};
-use tierce_ticket::member::{Input, Member, MemberSettings as Settings, Participation};
+use tierce_ticket::member::{Input, Member, MemberSettings, Participation};
 use tierce_ticket::registry::Registry;
 use tierce_ticket::timing::Timing;
 use tokio::task::JoinSet;
@@ -55,7 +56,8 @@ fn diff_tickets(registry: &Registry, configured: Vec<(TicketName, Policy)>) -> C
 }
 
 impl Agent {
-    /// Compares the file with the ledger. Creates missing tickets if that is this site's job.
+    /// Writes missing tickets and new lease timing from agent.toml to the ledger, in the
+    /// background. Has an effect only at the site whose name sorts first.
     pub(super) fn sync_tickets(&mut self) {
         if self.is_ticket_sync_running.swap(true, Ordering::AcqRel) {
             return;
@@ -143,8 +145,8 @@ impl Agent {
             messages.push(format!("this site uses the new addresses; {next}"));
         }
         self.shared.runner.reconfigure(new.tickets.clone(), self.timing);
-        // The runner handles commands first, so without this wait a start could overtake the
-        // settings.
+        // Wait until the runner has applied the new settings. The runner gives commands priority
+        // over a reconfiguration, so a later start could otherwise use the old settings.
         self.shared.runner.view().await;
         self.freeze_policy_tickets = new.freeze_policy_tickets();
         let changed = old.changed_tickets(&new);
@@ -194,7 +196,8 @@ impl Agent {
     }
 }
 
-/// Reports the resources that `ticket` of the `new` file would leave unprotected (C5).
+/// Returns a finding if reloading from `old` to `new` would newly leave resources of `ticket`
+/// unprotected, that is, able to keep running after the lease has ended (C5).
 fn find_protection_regression(
     old: &Config,
     new: &Config,
@@ -206,22 +209,24 @@ fn find_protection_regression(
         return planned.regression_from(&ProtectionAssessment::default());
     };
     let (current, timing) = (&run.assessment, new.timing());
-    // Only a policy that the file changes goes to the ledger.
+    // A reload writes a policy to the ledger only if it changed in agent.toml. Otherwise the
+    // ledger's policy stays in force, so assess with that one.
     if before.policy(&timing) == ticket.policy(&timing) {
         (planned.policy.mode, planned.policy.regrant) =
             (current.policy.mode, current.policy.regrant);
     }
     let in_file = planned.regression_from(current);
-    // Running resources keep their settings until their next start, and a cluster's resources are
-    // not in the file.
+    // Also assess the new policy against the current resources, if they stay in effect. Running
+    // resources keep their settings until their next start, and a cluster's resources are not
+    // defined in agent.toml.
     let keeps_inventory =
         run.is_active() || (before.resources == ticket.resources && !before.has_freeze_policy());
     planned.inventory.clone_from(&current.inventory);
     in_file.or_else(|| planned.regression_from(current).filter(|_| keeps_inventory))
 }
 
-/// The changes that this site must make. `None` if that is another site's job or there is no
-/// majority.
+/// Compares agent.toml with the ledger. Returns `None` if there is no majority, or unless this
+/// site's name sorts first, because only that site writes the differences.
 async fn diff_against_ledger(shared: &Arc<AgentContext>) -> Option<ConfigDiff> {
     let (config, local_site) = (shared.config(), shared.member_name.clone());
     let (configured, timing) = (config.ticket_policies(), config.timing());
@@ -234,7 +239,8 @@ async fn diff_against_ledger(shared: &Arc<AgentContext>) -> Option<ConfigDiff> {
     if is_responsible.await != Some(true) {
         return None;
     }
-    // An old registry could lack existing tickets, whose policy would then be reset.
+    // Bring the local registry up to date first. A stale one could lack existing tickets, and
+    // creating those again would reset their policies.
     if !matches!(shared.member.execute_command(Command::Read).await, Outcome::Done { .. }) {
         return None;
     }
@@ -250,13 +256,14 @@ async fn diff_against_ledger(shared: &Arc<AgentContext>) -> Option<ConfigDiff> {
 
 /// Compares configuration digests. A site whose digest is unknown counts as a mismatch.
 pub(super) fn all_site_configs_match(member: &Member, registry: &Registry) -> bool {
-    let Settings { name, config_digest: digest, .. } = member.settings();
+    let MemberSettings { name, config_digest: digest, .. } = member.settings();
     let same =
         |site: &MemberName| member.peer_hello(site).is_some_and(|h| h.config_digest == *digest);
     registry.site_names().iter().all(|site| site == name || same(site))
 }
 
-/// Returns false if the outcome is unknown and must be checked again.
+/// Returns false if the command should be retried. A refusal as unsafe is final, and raises an
+/// alarm.
 async fn commit_timing(shared: &Arc<AgentContext>, timing: Timing) -> bool {
     match shared.member.execute_command(Command::SetTiming(timing)).await {
         Outcome::Done { .. } => {
@@ -292,7 +299,7 @@ async fn commit_policies(shared: &Arc<AgentContext>, policies: Vec<(TicketName, 
                 Outcome::Done { .. } => tracing::debug!(ticket = %name, "ticket configured"),
                 Outcome::Refused(refusal) if refusal.code == RefusalCode::NoQuorum => return false,
                 Outcome::Refused(refusal) => {
-                    shared.raise_alarm(format!("ticket {name} was not set: {refusal}"))
+                    shared.raise_alarm(format!("ticket {name} was not set: {refusal}"));
                 }
                 Outcome::Unknown { reason } => {
                     tracing::info!(

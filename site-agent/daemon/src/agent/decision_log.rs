@@ -11,13 +11,14 @@ use super::Agent;
 use crate::history;
 use crate::limits::MAX_LOGGED_EVENTS_PER_ENTRY;
 
-/// A site that was away learns of decisions late. They must not read like new failovers.
-const MAX_CURRENT_AGE: SignedDuration = SignedDuration::from_secs(2);
+/// Older decisions are logged with their original time. A site that was offline learns of decisions
+/// late, and they must not read like new failovers.
+const MAX_RECENT_DECISION_AGE: SignedDuration = SignedDuration::from_secs(2);
 
 impl Agent {
     /// `wall_ms` is the leader's Unix time of the decision.
     pub(super) async fn log_decision(&self, wall_ms: u64, events: &[RegistryEvent]) {
-        let prefix = catch_up_prefix(wall_ms, Timestamp::now());
+        let prefix = old_decision_prefix(wall_ms, Timestamp::now());
         let logged = &events[..events.len().min(MAX_LOGGED_EVENTS_PER_ENTRY)];
         let notes = self.read_handover_notes(logged).await;
         for event in logged {
@@ -66,9 +67,10 @@ impl Agent {
         }
     }
 
-    /// Returns who has requested each handover and why, unless it is already complete.
+    /// Returns the note of each handover in `events` that is still in progress. The note says who
+    /// requested the handover and why.
     ///
-    /// Lease updates queue behind this call, so it asks the member at most once.
+    /// The member is queried at most once, because lease updates wait while this call runs.
     async fn read_handover_notes(&self, events: &[RegistryEvent]) -> BTreeMap<TicketId, String> {
         let mut handovers = Vec::new();
         for event in events {
@@ -83,7 +85,7 @@ impl Agent {
             let notes = handovers.into_iter().filter_map(|(ticket, old_term)| {
                 match &member.registry()?.ticket(ticket)?.ownership {
                     Ownership::Held { term, handover: Some(handover), .. } if *term == old_term => {
-                        Some((ticket, handover.note.to_string()))
+                        Some((ticket, handover.note.clone()))
                     }
                     _ => None,
                 }
@@ -94,10 +96,11 @@ impl Agent {
     }
 }
 
-/// Old decisions are marked rather than hidden, because a wrong clock makes new ones look old.
-fn catch_up_prefix(wall_ms: u64, now: Timestamp) -> String {
+/// Returns a log prefix with the time of an old decision, or an empty string for a recent one. Old
+/// decisions are still logged, because a wrong clock can make new ones look old.
+fn old_decision_prefix(wall_ms: u64, now: Timestamp) -> String {
     match Timestamp::from_millisecond(wall_ms.cast_signed()) {
-        Ok(time) if now.duration_since(time) > MAX_CURRENT_AGE => {
+        Ok(time) if now.duration_since(time) > MAX_RECENT_DECISION_AGE => {
             format!("earlier, at {time:.0}: ")
         }
         _ => String::new(),
@@ -121,8 +124,8 @@ mod tests {
     #[test]
     fn only_an_old_decision_is_marked_with_its_time() {
         let now = Timestamp::from_second(60).unwrap();
-        assert_eq!(catch_up_prefix(59_000, now), "");
-        assert_eq!(catch_up_prefix(90_000, now), "");
-        assert_eq!(catch_up_prefix(5_000, now), "earlier, at 1970-01-01T00:00:05Z: ");
+        assert_eq!(old_decision_prefix(59_000, now), "");
+        assert_eq!(old_decision_prefix(90_000, now), "");
+        assert_eq!(old_decision_prefix(5_000, now), "earlier, at 1970-01-01T00:00:05Z: ");
     }
 }

@@ -1,8 +1,9 @@
-//! The agent of a node in a Pacemaker cluster where another node's agent acts for the site.
+//! The follower: the agent on a Pacemaker node that does not run the site's active agent.
 //!
-//! This agent polls the active agent for the tickets that may run and the remaining lease time. Its
-//! own guard watches that deadline, and until then Pacemaker may run dependents here. If the
-//! responses stop, all dependents stop on this node before the lease ends.
+//! The follower polls the active agent for the tickets that may run and the remaining lease time.
+//! Until the lease ends, Pacemaker may run the tickets' dependent resources on this node, and the
+//! local guard enforces that deadline. If the responses stop, the follower stops those resources
+//! before the lease ends.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -22,7 +23,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::standby::StandbyServices;
 use super::startup::StartError;
-use super::{ExitAction, SignalAction, Signals};
+use super::{ExitAction, SignalAction, SignalListener};
 use crate::backend::SiteBackend;
 use crate::backend::limits::MAX_FOLLOWER_POLL_INTERVAL;
 use crate::backend::pacemaker::followers::{LeaseRequest, LeaseResponse};
@@ -40,14 +41,14 @@ pub(super) async fn run(
     config: Config,
     path: PathBuf,
     stop_command: Option<Vec<String>>,
-    mut signals: Signals,
+    mut signals: SignalListener,
 ) -> Result<ExitAction, StartError> {
     let standby =
         StandbyServices::start(backend.clone(), &config, "crm_mon -1".to_owned(), None).await?;
     let mut lease = FollowerLease::new(config.timing(), &config.tickets);
     let mut options = RunnerOptions::with_backend(backend, config.clone(), path);
     options.stop_command = stop_command;
-    // Only the acting node handles addresses, routes and names.
+    // Only the active agent manages service addresses, routes and DNS names, so remove them here.
     options.config.tickets = config.tickets.iter().map(lease_only_config).collect();
     let (runner, mut events) = Runner::spawn(options)?;
     let (request_tx, request_rx) = watch::channel(LeaseRequest::default());
@@ -57,26 +58,28 @@ pub(super) async fn run(
         let stop_time =
             lease.next_stop_time().map_or_else(far_future, |at| Instant::now() + at.since(now()));
         let commands = tokio::select! {
-                    biased;
-                    action = signals.recv() => match action {
-                        SignalAction::Terminate => break,
-                        SignalAction::Reload => {
-                            tracing::warn!("reload ignored: restart the agent on a follower node \
-                                 instead");
-                            continue;
-                        }
-                    },
-                    () = sleep_until(stop_time) => lease.stop_expired_tickets(now()),
-        Some(timed) = response_rx.recv() => lease.handle_response(timed.requested_at, timed.response),
-                    Some(event) = events.recv() => {
-                        lease.handle_runner_event(&event);
-                        Vec::new()
-                    }
-                };
+            biased;
+            action = signals.recv() => match action {
+                SignalAction::Terminate => break,
+                SignalAction::Reload => {
+                    tracing::warn!("reload ignored: restart the agent on a follower node instead");
+                    continue;
+                }
+            },
+            () = sleep_until(stop_time) => lease.stop_expired_tickets(now()),
+            Some(timed) = response_rx.recv() => {
+                lease.handle_response(timed.requested_at, timed.response)
+            }
+            Some(event) = events.recv() => {
+                lease.handle_runner_event(&event);
+                Vec::new()
+            }
+        };
         for command in commands {
             runner.send_command(command);
         }
-        // A follower needs its lease even before Pacemaker has told it its name.
+        // The node name is empty until Pacemaker has reported it. The request is sent anyway,
+        // because the follower already needs its lease.
         let node = runner.backend().follower_name().unwrap_or_default();
         request_tx.send_replace(LeaseRequest { node, ..lease.build_request() });
     }
@@ -111,7 +114,7 @@ async fn poll_active_agent(
     let interval = config.timing().renew_interval.min(MAX_FOLLOWER_POLL_INTERVAL);
     let mut last_error = String::new();
     loop {
-        // Reopen after each failure, because the certificate may have been replaced.
+        // Create a new client after each failure, because the certificate may have been replaced.
         let reason = match LeaseClient::new(&config.pki_dir(), addresses.clone()) {
             Err(e) => e.to_string(),
             Ok(mut follower) => loop {
@@ -208,7 +211,7 @@ impl FollowerLease {
     }
 
     fn stop_ticket(&mut self, id: TicketId, reason: StopReason) -> Option<RunnerCommand> {
-        let by = self.stop_time(self.tickets.get(&id)?);
+        let stop_deadline = self.stop_time(self.tickets.get(&id)?);
         let ticket =
             self.tickets.get_mut(&id).filter(|ticket| ticket.state == DependentsState::Allowed)?;
         ticket.state = DependentsState::Stopping;
@@ -217,7 +220,7 @@ impl FollowerLease {
             name: ticket.name.clone(),
             term: ticket.term,
             reason,
-            deadline: by,
+            deadline: stop_deadline,
         })
     }
 
@@ -226,8 +229,8 @@ impl FollowerLease {
         requested_at: HolderTime,
         response: LeaseResponse,
     ) -> Vec<RunnerCommand> {
-        // Each response replaces the previous one: a new session may have a shorter lease, and has
-        // no term.
+        // Compute each deadline from a fresh `DelegatedLease`, so that it can also move backwards.
+        // A new session may have a shorter lease, and no term shows that the session has changed.
         let deadline_after = |remaining| {
             let mut delegated = DelegatedLease::default();
             delegated.extend(requested_at, Term::default(), remaining, response.rho_ppm);
@@ -276,7 +279,7 @@ impl FollowerLease {
                     ticket.state = DependentsState::Stopped;
                 }
             }
-            // The next response retries the start.
+            // Marking the ticket as stopped makes the next lease response retry the start.
             RunnerEvent::StartFailed { ticket, reason, .. } => {
                 tracing::debug!(ticket = ticket.0, "start will be retried: {reason}");
                 if let Some(ticket) = self.tickets.get_mut(ticket) {
@@ -292,10 +295,10 @@ impl FollowerLease {
     fn build_request(&self) -> LeaseRequest {
         let active =
             self.tickets.values().filter(|ticket| ticket.state != DependentsState::Stopped);
-        let allows = active.map(|ticket| ticket.name.clone()).collect();
+        let active_names = active.map(|ticket| ticket.name.clone()).collect();
         LeaseRequest {
             node: String::new(),
-            active_tickets: allows,
+            active_tickets: active_names,
             guard_error: self.guard_error.clone(),
         }
     }
@@ -348,12 +351,15 @@ mod tests {
             stop_time < lease.deadline
                 && lease.stop_expired_tickets(stop_time.minus(Duration::from_nanos(1))).is_empty()
         );
-        let [RunnerCommand::Stop { reason: StopReason::LeaseEnding, deadline: by, .. }] =
-            &lease.stop_expired_tickets(stop_time)[..]
+        let [
+            RunnerCommand::Stop {
+                reason: StopReason::LeaseEnding, deadline: stop_deadline, ..
+            },
+        ] = &lease.stop_expired_tickets(stop_time)[..]
         else {
             panic!("expected one stop command")
         };
-        assert_eq!((*by, lease.next_stop_time()), (stop_time, None));
+        assert_eq!((*stop_deadline, lease.next_stop_time()), (stop_time, None));
         assert_eq!(lease.build_request().active_tickets, ["web"], "it may still run");
         lease.handle_runner_event(&RunnerEvent::Stopped {
             ticket: TICKET_ID,

@@ -26,7 +26,7 @@ pub(super) async fn loss_policy_conflict(shared: &AgentContext, ticket: &str) ->
     })
 }
 
-/// The flag is true if a site holds the ticket.
+/// The returned flag is true if any site holds the ticket.
 async fn read_ledger_loss_policy(
     shared: &AgentContext,
     ticket: &str,
@@ -40,7 +40,8 @@ async fn read_ledger_loss_policy(
 }
 
 impl Agent {
-    /// Refuses a file that turns `freeze` on or off where the runner or the ledger cannot follow.
+    /// Refuses a reload that turns `freeze` on or off for a ticket whose resources may be running
+    /// here, or that is held under a conflicting loss policy in the ledger.
     pub(super) async fn check_freeze_changes(
         &self,
         new: &Config,

@@ -36,12 +36,13 @@ struct HealthReports {
     site: SiteReport,
 }
 
-/// Runs until the member has ended.
+/// Writes changes of this site's health to the ledger, until the member has ended.
 pub(super) async fn publish_health(shared: Arc<AgentContext>) {
     let mut config = shared.config();
-    let mut secrets = build_redactor(&config);
+    let mut redactor = build_redactor(&config);
     let mut reader = samba::DigestReader::default();
-    // While the log index and the reports equal this pair, the tickets need not be compared again.
+    // The log index and the reports at which the ledger was last found up to date. The comparison
+    // is skipped until one of them changes.
     let mut last_synced: Option<(LogIndex, HealthReports)> = None;
     loop {
         sleep(MIN_PUBLISH_INTERVAL).await;
@@ -55,16 +56,21 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
         let Some((facts, applied)) = read.await else { return };
         let Some(applied) = applied.filter(|_| facts.is_quorate()) else { continue };
         let observed_at = Instant::now();
-        let context = AgentSnapshot::capture_with_facts(&shared, facts).await;
+        let context = AgentSnapshot::capture_with_member_state(&shared, facts).await;
         confirm_reachable_starts(&shared, &context, observed_at);
         if !Arc::ptr_eq(&config, &context.config) {
-            (config, secrets) = (context.config.clone(), build_redactor(&context.config));
+            (config, redactor) = (context.config.clone(), build_redactor(&context.config));
         }
         shared.state().cluster_object_names.clone_from(&context.local.runner.cluster_object_names);
         let samba = reader.poll(&context.local.runner.samba_servers, &config.data).await;
         let now = (
             applied,
-            build_health_reports(&context, shared.runner.backend().is_clustered(), &secrets, samba),
+            build_health_reports(
+                &context,
+                shared.runner.backend().is_clustered(),
+                &redactor,
+                samba,
+            ),
         );
         if last_synced.as_ref() == Some(&now) {
             continue;
@@ -90,7 +96,8 @@ pub(super) async fn publish_health(shared: Arc<AgentContext>) {
     }
 }
 
-/// A start is complete as soon as clients can reach the service.
+/// Removes from `unreachable_services` each service that started before `observed_at` and has no
+/// fault that cuts off its clients.
 fn confirm_reachable_starts(shared: &AgentContext, context: &AgentSnapshot, observed_at: Instant) {
     let state = &mut *shared.state();
     let fault = |id: &TicketId| context.local.faults.get(state.ticket_names.get(id)?);
@@ -106,12 +113,12 @@ fn build_health_reports(
     samba: BTreeMap<String, SambaReport>,
 ) -> HealthReports {
     // Clone lazily: the redactor is large with many tickets, and a healthy site does not need it.
-    let mut secrets = LazyCell::new(|| {
-        let mut secrets = base_redactor.clone();
-        context.local.runner.cluster_object_names.iter().for_each(|name| secrets.allow_name(name));
-        secrets
+    let mut redactor = LazyCell::new(|| {
+        let mut redactor = base_redactor.clone();
+        context.local.runner.cluster_object_names.iter().for_each(|name| redactor.allow_name(name));
+        redactor
     });
-    let mut redact = |text: &str| redact_fault(&mut secrets, text);
+    let mut redact = |text: &str| redact_fault(&mut redactor, text);
     let faults = context.local.faults.iter();
     let faults = faults.map(|(name, f)| (name.clone(), f.for_ledger(&mut redact))).collect();
     let findings =
@@ -155,8 +162,9 @@ fn ledger_update_commands(
             break;
         }
     }
-    // The site report comes last, because a grant takes the first one as a sign that all faults are
-    // published. A new ledger may still lack the ticket of such a fault.
+    // The site report comes last, because a grant treats a site's first report as proof that all
+    // its faults are published. For the same reason, the first report waits while a service may be
+    // running without a ticket and a new ledger lacks the ticket to record that fault on.
     let awaits_ticket = |(name, fault): (&String, &Fault)| {
         health::may_run_without_ticket(fault)
             && !registry.tickets().any(|ticket| ticket.name.as_str() == name.as_str())

@@ -1,8 +1,9 @@
 //! Keeps a site from founding a second cluster beside its old one.
 //!
-//! An operator who has lost the other members may delete the store and take them out of the file.
-//! Terms would begin anew, and nothing would stop the old members when they return. So the names of
-//! the cluster's sites are also kept outside the store.
+//! An operator who has lost the other members may delete the store and remove those members from
+//! agent.toml. Terms would then start again from the beginning, and nothing would stop the old
+//! members when they return. To detect this, the names of the cluster's sites are also kept outside
+//! the store.
 
 use std::fs;
 use std::path::PathBuf;
@@ -18,7 +19,7 @@ fn known_sites_path(config: &Config) -> PathBuf {
     config.data.join("known-sites")
 }
 
-/// Refuses an empty store together with a file that leaves out a site of the old cluster.
+/// Fails if the store is empty and the configuration omits a site of the previous cluster.
 pub(super) fn reject_second_cluster(config: &Config) -> Result<(), StartError> {
     let has_store = fs::read_dir(store_dir(config)).is_ok_and(|mut files| files.next().is_some());
     if has_store {

@@ -33,7 +33,7 @@ impl Agent {
             match event {
                 RegistryEvent::TicketRemoved { ticket, .. } => self.remove_ticket_state(*ticket),
                 RegistryEvent::MemberRemoved { name } if is_new => {
-                    self.revoke_removed_member(name.clone(), wall_ms)
+                    self.revoke_removed_member(name.clone(), wall_ms);
                 }
                 _ => {}
             }
@@ -51,25 +51,25 @@ impl Agent {
                 self.resolve_ticket_name(*ticket).await;
                 if *site == local_site && !automatic && is_new {
                     self.unreported_grants.insert(*ticket, *term);
-                    // The holder's commands precede this event, so the service may already be
-                    // running.
+                    // The holder's run command arrives before this event, so the start may already
+                    // have finished. In that case, publish its result now.
                     let report = self.shared.state().start_reports.get(ticket).cloned();
                     if let Some(report) = report.filter(|t| t.term == *term) {
                         self.publish_start_result(*ticket, &report);
                     }
                 }
             }
-            RegistryEvent::SessionExpired { session, site, lost_tickets: tickets, .. } => {
-                if *site == local_site {
-                    self.schedule_runner_refresh();
-                    if is_unreported && *tickets > 0 {
-                        self.record_incident(
-                            "session-expired",
-                            format!(
-                                "this site's session {session} expired: {tickets} tickets are lost"
-                            ),
-                        );
-                    }
+            RegistryEvent::SessionExpired { session, site, lost_tickets: tickets, .. }
+                if *site == local_site =>
+            {
+                self.schedule_runner_refresh();
+                if is_unreported && *tickets > 0 {
+                    self.record_incident(
+                        "session-expired",
+                        format!(
+                            "this site's session {session} expired: {tickets} tickets are lost"
+                        ),
+                    );
                 }
             }
             RegistryEvent::TicketLost { ticket, site, term, .. } => {
@@ -107,7 +107,7 @@ impl Agent {
                 }
             }
             RegistryEvent::Skipped { reason, .. } => {
-                tracing::debug!("an operation did not hold: {reason}")
+                tracing::debug!("an operation did not hold: {reason}");
             }
             _ => {}
         }
@@ -132,7 +132,8 @@ impl Agent {
             RegistryEvent::HandoverStarted { ticket, .. } => {
                 self.move_sources.remove(ticket);
             }
-            // A start that may fail again is better than no service.
+            // Another site is gone, so retry the failed tickets here at once. A start that may fail
+            // again is better than no service.
             RegistryEvent::SessionExpired { site, .. }
             | RegistryEvent::SessionClosed { site, .. }
                 if site != local_site =>

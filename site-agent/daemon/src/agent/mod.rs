@@ -78,7 +78,7 @@ enum ShutdownKind {
     Graceful,
     /// Running services are left to the guard. `is_success` selects the exit code.
     Immediate { is_success: bool },
-    /// The member cannot continue (R6).
+    /// The member or the runner cannot continue, for example after a failed journal write (R6).
     Fatal(String),
     /// The agent of another node is, or will become, the site's active agent.
     Deactivated(String),
@@ -95,29 +95,33 @@ struct Agent {
     shared: Arc<AgentContext>,
     member_events: mpsc::Receiver<MemberEvent>,
     runner_events: mpsc::Receiver<RunnerEvent>,
-    requests: mpsc::Receiver<LoopRequest>,
-    /// The lease timing that the runner uses. It follows the ledger and may differ from the file.
+    loop_requests: mpsc::Receiver<LoopRequest>,
+    /// The lease timing that the runner uses. It follows the ledger and may differ from agent.toml.
     timing: Timing,
-    /// Used only while the configured lease timing differs from the ledger's.
+    /// The time of the next attempt to write the configured lease timing to the ledger. Used only
+    /// while the two timings differ.
     next_timing_check: Instant,
     /// Entries up to this index were decided before this agent started.
     startup_log_index: LogIndex,
-    /// Grants that an operator asked for, and whose result must be reported.
+    /// Grants to this site that an operator requested. The operator's command may be waiting for
+    /// the result of the start, so that result must be written to the ledger.
     unreported_grants: BTreeMap<TicketId, Term>,
     /// The previous holder of each ticket that was moved here and is not running yet.
     move_sources: BTreeMap<TicketId, MemberName>,
     /// The tickets that the runner would start with loss policy freeze.
     freeze_policy_tickets: BTreeSet<String>,
-    /// Run commands of the holder that were withheld from the runner (see `freeze`).
+    /// Run commands that were withheld from the runner, because agent.toml has loss policy freeze
+    /// and the ledger does not. They are retried later.
     refused_starts: BTreeMap<TicketId, Term>,
     /// The time at which the runner is next sent the ledger's tickets and the session.
     next_runner_refresh: Option<Instant>,
-    /// A slow refresh delays the next one in proportion.
+    /// How long `refresh_runner` last took. A slow refresh delays the next one in proportion.
     last_refresh_duration: Duration,
     is_ticket_sync_due: bool,
     is_ticket_sync_running: Arc<AtomicBool>,
     needs_ticket_sync_retry: Arc<AtomicBool>,
-    /// Names of tickets, so that each mismatch raises only one alarm.
+    /// The tickets whose policy differs between agent.toml and the ledger, and for which an alarm
+    /// has been raised already.
     reported_policy_mismatches: Arc<std::sync::Mutex<BTreeSet<String>>>,
     pending_losses: ticket_losses::PendingLosses,
     next_loss_report: Option<Instant>,
@@ -126,7 +130,7 @@ struct Agent {
     /// Inputs that did not fit into the member's queue.
     pending_inputs: VecDeque<Input>,
     ledger_command_permits: Arc<Semaphore>,
-    /// The holder's deadline D, as last sent to the runner.
+    /// The end of this site's lease, as last sent to the runner.
     lease_deadline: HolderTime,
     shutdown_deadline: Option<Instant>,
     /// Stays true after the session has ended.
@@ -134,20 +138,21 @@ struct Agent {
     certificate_checked_at: Option<Instant>,
     next_revocation_fetch: Instant,
     site_fencers: Vec<site_fencing::SiteFencer>,
-    /// Removes secrets from reasons that other members read. It holds every ticket's name, so it is
-    /// cloned only when there is a reason to redact.
+    /// Removes secrets from error texts that other members will read. The redactor holds every
+    /// ticket's name and can be large, so it is cloned only when there is a text to redact.
     redactor: Arc<Redactor>,
-    /// Set only at a multi-node site.
+    /// Set only at a multi-node site that runs Tierce's own cluster, where the nodes choose one
+    /// active agent.
     active_role: Option<standby::ActiveRole>,
 }
 
-struct Signals {
+struct SignalListener {
     sigterm: Signal,
     sigint: Signal,
     sighup: Signal,
 }
 
-/// How long a signal may take to get from its handler to the listener.
+/// How long a signal may take to get from tokio's signal handler to `Signals::recv`.
 const SIGNAL_DELIVERY_TIMEOUT: Duration = Duration::from_millis(20);
 
 enum SignalAction {
@@ -155,7 +160,7 @@ enum SignalAction {
     Reload,
 }
 
-impl Signals {
+impl SignalListener {
     fn new() -> std::io::Result<Self> {
         Ok(Self {
             sigterm: signal(SignalKind::terminate())?,
@@ -199,7 +204,7 @@ pub(crate) async fn run(
     path: PathBuf,
     stop_command: Option<Vec<String>>,
 ) -> Result<ExitAction, StartError> {
-    let mut signals = Signals::new().map_err(StartError::io("listening for signals"))?;
+    let mut signals = SignalListener::new().map_err(StartError::io("listening for signals"))?;
     if backend.is_clustered() {
         startup::check_site_certificate(&config)?;
     }
@@ -274,7 +279,7 @@ impl Agent {
             shared,
             member_events,
             runner_events,
-            requests,
+            loop_requests: requests,
             unreported_grants: BTreeMap::new(),
             move_sources: BTreeMap::new(),
             freeze_policy_tickets: config.freeze_policy_tickets(),
@@ -301,7 +306,7 @@ impl Agent {
         }
     }
 
-    async fn run_event_loop(&mut self, signals: &mut Signals) -> ShutdownKind {
+    async fn run_event_loop(&mut self, signals: &mut SignalListener) -> ShutdownKind {
         let tick_interval =
             sd_notify::watchdog_enabled().map_or(TICK_INTERVAL, |w| (w / 3).min(TICK_INTERVAL));
         let mut tick = tokio::time::interval(tick_interval);
@@ -314,10 +319,16 @@ impl Agent {
                 action = signals.recv() => match action {
                     // The agent of another node takes over, so the site keeps its tickets.
                     SignalAction::Terminate if self.active_role.is_some() => {
-                        self.active_role.iter_mut().for_each(standby::ActiveRole::resign_after_renewal);
+                        self.active_role
+                            .iter_mut()
+                            .for_each(standby::ActiveRole::resign_after_renewal);
                     }
-                    SignalAction::Terminate if self.has_root_ticket() => return ShutdownKind::Immediate { is_success: true },
-                    SignalAction::Terminate if self.shutdown_deadline.is_some() => return ShutdownKind::Immediate { is_success: false },
+                    SignalAction::Terminate if self.has_root_ticket() => {
+                        return ShutdownKind::Immediate { is_success: true };
+                    }
+                    SignalAction::Terminate if self.shutdown_deadline.is_some() => {
+                        return ShutdownKind::Immediate { is_success: false };
+                    }
                     SignalAction::Terminate => self.start_graceful_shutdown(),
                     SignalAction::Reload => match self.reload_config().await {
                         Ok(text) => tracing::info!("{text}"),
@@ -335,7 +346,7 @@ impl Agent {
                     Some(event) => self.handle_runner_event(event),
                     None => return ShutdownKind::Fatal("the runner has ended".to_owned()),
                 },
-                Some(request) = self.requests.recv() => match request {
+                Some(request) = self.loop_requests.recv() => match request {
                     LoopRequest::ReloadConfig(reply) => {
                         let _ = reply.send(self.reload_config().await);
                     }
@@ -347,13 +358,13 @@ impl Agent {
                         self.start_graceful_shutdown();
                     }
                 },
-                () = sleep_until(retry_at), if !self.pending_inputs.is_empty() => self.flush_pending_inputs(),
-                () = sleep_until(self.next_loss_report.unwrap_or(far_future)), if self.next_loss_report.is_some() => {
-                    self.raise_loss_alarms();
+                () = sleep_until(retry_at), if !self.pending_inputs.is_empty() => {
+                    self.flush_pending_inputs();
                 }
-                () = sleep_until(self.next_runner_refresh.unwrap_or(far_future)), if self.next_runner_refresh.is_some() => {
-                    self.refresh_runner().await;
-                }
+                () = sleep_until(self.next_loss_report.unwrap_or(far_future)),
+                    if self.next_loss_report.is_some() => self.raise_loss_alarms(),
+                () = sleep_until(self.next_runner_refresh.unwrap_or(far_future)),
+                    if self.next_runner_refresh.is_some() => self.refresh_runner().await,
                 _ = tick.tick() => {
                     self.feed_watchdog();
                     if let Some(shutdown) = self.handle_tick().await {
@@ -366,7 +377,7 @@ impl Agent {
 
     async fn handle_member_event(&mut self, event: MemberEvent) {
         match event {
-            MemberEvent::HolderCommand(order) => self.handle_holder_command(order).await,
+            MemberEvent::HolderCommand(command) => self.handle_holder_command(command).await,
             MemberEvent::EntryApplied { index, wall_ms, events } => {
                 self.handle_applied_entry(index, wall_ms, events).await;
                 self.shared.notify_changed();
@@ -376,7 +387,7 @@ impl Agent {
             MemberEvent::FenceSite { site, sessions } => self.start_site_fencing(site, sessions),
             MemberEvent::Reconfigured => {
                 self.apply_ledger_timing().await;
-                self.report_readiness(); // a new voter has not received it yet
+                self.report_readiness(); // a new voter does not know this site's readiness yet
                 self.persist_known_sites().await;
                 self.schedule_runner_refresh();
                 self.schedule_revocation_fetch();
@@ -399,8 +410,8 @@ impl Agent {
         if !self.pending_inputs.is_empty()
             || self.shared.member.try_send_input(input.clone()).is_err()
         {
-            // The queue stays bounded: only the newest readiness is kept, and the number of tickets
-            // limits the results.
+            // `pending_inputs` stays bounded: only the newest readiness report is kept, and the
+            // number of stop results is limited by the number of tickets.
             if matches!(input, Input::Readiness(_)) {
                 self.pending_inputs.retain(|i| !matches!(i, Input::Readiness(_)));
             }
@@ -417,7 +428,8 @@ impl Agent {
         }
     }
 
-    /// Batches changes, and keeps refreshes below about a tenth of the loop's time.
+    /// The refresh is delayed, so that it covers several changes, and so that refreshes use at most
+    /// about a tenth of the main loop's time.
     fn schedule_runner_refresh(&mut self) {
         let delay = BATCH_DELAY.max(self.last_refresh_duration * 10);
         self.next_runner_refresh.get_or_insert(Instant::now() + delay);
@@ -427,7 +439,8 @@ impl Agent {
         if let Some(deadline) = self.shutdown_deadline {
             return self.poll_graceful_shutdown(deadline).await;
         }
-        // The other sites' files may have the same lease times by now.
+        // New lease timing enters the ledger only when all sites are configured with it. Check
+        // again periodically, because the other sites may have reloaded by now.
         if self.timing != self.shared.config().timing() && self.next_timing_check <= Instant::now()
         {
             self.next_timing_check = Instant::now() + TIMING_RECHECK_INTERVAL;

@@ -1,4 +1,5 @@
-//! An agent that stands by is not a member, but it still serves reports, invitations and joins.
+//! Serves diagnostic reports, invitations and joins while the agent is on standby and runs no
+//! member.
 
 use std::thread::JoinHandle;
 
@@ -9,15 +10,15 @@ use tokio::sync::oneshot;
 use super::certificate;
 use crate::report;
 
-/// Listens on the address that the member uses when this agent acts. It has its own thread and
-/// runtime, so dropping it ends all its tasks and frees the address.
-pub(super) struct ReportListener {
+/// Listens on the address that the member will use once this agent is active. The listener has its
+/// own thread and runtime, so dropping it ends all its tasks and frees the address.
+pub(super) struct StandbyListener {
     shutdown_tx: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl ReportListener {
-    /// A failure to open is logged, and does not keep the agent from standing by.
+impl StandbyListener {
+    /// A failure to listen is only logged, so that the agent can still go on standby.
     pub(super) fn spawn(config: &Config) -> Self {
         let config = config.clone();
         let (shutdown_tx, shutdown_rx) = oneshot::channel();
@@ -37,7 +38,8 @@ impl ReportListener {
                 }
                 std::io::Result::Ok(link)
             });
-            // End the tasks first. Otherwise dropping the last handle would make the link send.
+            // End the link's tasks before dropping the link. Otherwise they would send packets in
+            // reaction to the drop of its last handle.
             runtime.shutdown_background();
             link.map(drop)
         };
@@ -50,7 +52,7 @@ impl ReportListener {
     }
 }
 
-impl Drop for ReportListener {
+impl Drop for StandbyListener {
     fn drop(&mut self) {
         drop(self.shutdown_tx.take());
         if let Some(thread) = self.thread.take() {
@@ -98,7 +100,7 @@ mod tests {
         };
         assert!(remaining() < Duration::from_secs(6));
 
-        let reports = ReportListener::spawn(&config);
+        let reports = StandbyListener::spawn(&config);
         Wait::new("the renewal", Duration::from_secs(20))
             .with_interval(Duration::from_millis(50))
             .until(|| remaining() >= Duration::from_hours(24));

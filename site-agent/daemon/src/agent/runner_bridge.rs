@@ -34,22 +34,26 @@ impl Agent {
                     self.refused_starts.insert(ticket, term);
                     return self.handle_start_failure(ticket, term, &reason);
                 }
-                // The flight recorder needs the moment at which this site was allowed to run the
-                // ticket.
+                // This log line puts the moment at which the site was allowed to run the ticket
+                // into the flight recorder.
                 tracing::info!(ticket = name, ticket_id = ticket.0, %term, "starting service");
                 RunnerCommand::Run { ticket, name, term }
             }
-            HolderCommand::Stop { ticket, term, reason, deadline: by } => {
+            HolderCommand::Stop { ticket, term, reason, deadline: stop_deadline } => {
                 let name = self.resolve_ticket_name(ticket).await;
                 self.record_stop_reason(&name, reason.clone());
-                // A frozen ticket's lease may have ended long ago, so its stop budget counts from
-                // now.
-                let by =
-                    if self.freeze_policy_tickets.contains(&name) { by.max(now()) } else { by };
-                RunnerCommand::Stop { ticket, name, term, reason, deadline: by }
+                // With loss policy freeze, the service outlives its lease, so the deadline may be
+                // long past. The stop budget then counts from now.
+                let stop_deadline = if self.freeze_policy_tickets.contains(&name) {
+                    stop_deadline.max(now())
+                } else {
+                    stop_deadline
+                };
+                RunnerCommand::Stop { ticket, name, term, reason, deadline: stop_deadline }
             }
-            // A new agent's log may not show the newest grant yet. If this site has really lost the
-            // ticket, its services stop when the previous agent's lease ends.
+            // Ignore the command until this agent has a session, because its log may not show the
+            // newest grant yet. If this site has really lost the ticket, the services stop when the
+            // previous agent's lease ends.
             HolderCommand::Forget { .. } if !self.has_opened_session => return,
             HolderCommand::Forget { ticket, term } => {
                 let name = self.resolve_ticket_name(ticket).await;
@@ -74,16 +78,17 @@ impl Agent {
         self.shared.runner.send_command(command);
     }
 
-    /// The nodes of a cluster run nothing without a lease. If all tickets have loss policy freeze,
-    /// this agent gives them a lease as long as it runs, regardless of the voters.
+    /// Returns a lease deadline that does not depend on the voters, at a multi-node site where all
+    /// tickets have loss policy freeze. Such services must survive the loss of the majority, but
+    /// the nodes run nothing without a lease.
     fn self_granted_deadline(&self) -> Option<HolderTime> {
         let config = self.shared.config();
         let frozen = self.shared.runner.backend().is_clustered() && config.all_tickets_freeze();
         (frozen && self.has_opened_session).then(|| now() + self.timing.usable_lease())
     }
 
-    /// Passes the ledger's lease times to the runner and the node guard. They may differ from the
-    /// file's, and they determine the length of the leases.
+    /// Passes the ledger's lease timing to the runner and the guard, because the leases follow the
+    /// ledger even if agent.toml differs. Also updates `startup_log_index`.
     pub(super) async fn apply_ledger_timing(&mut self) {
         let read = self.shared.member.inspect(|member, _| {
             member
@@ -126,8 +131,8 @@ impl Agent {
         }
     }
 
-    fn record_stop_reason(&mut self, name: &str, why: StopReason) {
-        let reason = match &why {
+    fn record_stop_reason(&mut self, name: &str, cause: StopReason) {
+        let reason = match &cause {
             StopReason::LeaseEnding => "the lease was not renewed in time",
             StopReason::Distrusted(fault) => fault.as_str(),
             StopReason::NoLongerHeld => "this site no longer holds the ticket",
@@ -136,9 +141,9 @@ impl Agent {
             StopReason::Leaving => "the agent is shutting down",
         };
         tracing::info!(ticket = name, reason, "stopping service");
-        let loss_reason = match why {
+        let loss_reason = match cause {
             StopReason::LeaseEnding => "the lease ends and was not renewed".to_owned(),
-            StopReason::Distrusted(why) => why,
+            StopReason::Distrusted(cause) => cause,
             StopReason::NoLongerHeld => {
                 "the ledger no longer lists this site as the holder".to_owned()
             }
@@ -157,12 +162,11 @@ impl Agent {
         }
     }
 
-    // ----- runner events ------- ----------------------------------------------------------------
-
     pub(super) fn handle_runner_event(&mut self, event: RunnerEvent) {
         match event {
             RunnerEvent::Alive => {
-                // If a full queue drops this, the runner does not count as alive (R15).
+                // Dropping the signal on a full queue is safe: without it, the member stops
+                // renewing the lease (R15).
                 let _ = self.shared.member.try_send_input(Input::Healthy(HealthSignal::Runner));
                 if let Some(deadline) = self.self_granted_deadline() {
                     self.lease_deadline = deadline;
@@ -188,7 +192,7 @@ impl Agent {
                 self.publish_start_result(ticket, &StartReport { term, result: Ok(duration) });
             }
             RunnerEvent::StartFailed { ticket, term, reason } => {
-                self.handle_start_failure(ticket, term, &reason)
+                self.handle_start_failure(ticket, term, &reason);
             }
             RunnerEvent::Stopped { ticket, term, elapsed: duration } => {
                 self.shared.state().action_stats.entry(ticket).or_default().last_stop_duration =
@@ -203,7 +207,7 @@ impl Agent {
             }
             RunnerEvent::StopRecovered { ticket } => self.clear_stop_failure(ticket),
             RunnerEvent::StopFailed { ticket, term, reason } => {
-                self.handle_stop_failure(ticket, term, &reason)
+                self.handle_stop_failure(ticket, term, &reason);
             }
             RunnerEvent::Readiness(mut report) => {
                 let mut redactor = self.redactor.clone();
@@ -220,12 +224,12 @@ impl Agent {
                 self.record_incident("guard-lost", text);
             }
             RunnerEvent::GuardRestored => self.shared.raise_alarm("the node guard is back"),
-            RunnerEvent::Reconciled(repairs) => {
+            RunnerEvent::ReconcilerReported(repairs) => {
                 for repair in repairs {
                     self.shared.history.record_repair(repair);
                 }
             }
-            // The runner has logged it.
+            // The runner has already logged this line.
             RunnerEvent::HistoryLine { .. } => {}
         }
         self.shared.health_changed.notify_one();
@@ -239,8 +243,8 @@ impl Agent {
         }
     }
 
-    /// Redacts a resource agent's output for other members. One of them may be a shared arbitrator,
-    /// and programs repeat passwords in their errors.
+    /// Redacts a resource agent's output before other members see it. Error output can contain
+    /// passwords, and the arbitrator may be shared with other tenants.
     pub(super) fn redact_for_ledger(&self, reason: &str) -> String {
         let mut redactor = (*self.redactor).clone();
         for name in &self.shared.state().cluster_object_names {
@@ -266,7 +270,7 @@ impl Agent {
             .ticket_failures
             .get(&ticket)
             .is_some_and(|b| b.is_stop_failure() && b.term == term);
-        let (cause, offered) = (HandoverCause::StopFailed, Some(Instant::now()));
+        let (cause, considered_at) = (HandoverCause::StopFailed, Some(Instant::now()));
         state.ticket_failures.insert(
             ticket,
             TicketFailure {
@@ -274,7 +278,7 @@ impl Agent {
                 cause,
                 reason: redacted,
                 retry_at: None,
-                handover_considered_at: offered,
+                handover_considered_at: considered_at,
             },
         );
         drop(state);
@@ -287,8 +291,6 @@ impl Agent {
             self.record_incident(&format!("stop-failed-{name}"), text);
         }
     }
-
-    // ----- ledger state for the runner --------- -----------------------------------------------
 
     /// Sends the runner the ledger's policies, and the ticket names and session if they have
     /// changed.

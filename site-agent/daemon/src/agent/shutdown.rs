@@ -20,11 +20,12 @@ use crate::limits::SHUTDOWN_GRACE;
 use crate::runner::{LocalTicketStatus, RunPhase, RunnerCommand, RunnerView};
 
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Allows for the member's last write.
+/// Gives the member time to finish its last journal write.
 const MEMBER_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Agent {
-    /// If true, the early agent takes over when this one exits, and keeps the root ticket.
+    /// Returns true if a ticket protects this machine's root file system. Such a ticket is not
+    /// released at shutdown: the early agent (see `crate::early`) takes over and keeps it.
     pub(super) fn has_root_ticket(&self) -> bool {
         self.shared.config().root_ticket().is_some()
     }
@@ -59,7 +60,7 @@ impl Agent {
             .inspect(|m, _| m.holder().is_none_or(|h| h.has_left() || h.session().is_none()));
         let has_left = read.await.unwrap_or(true);
         let view = self.shared.runner.view().await;
-        // The resources' own timeouts bound this phase.
+        // Extend the deadline while resources are stopping. Their own stop timeouts bound the wait.
         if view.tickets.values().any(|run| run.phase == RunPhase::Stopping) {
             self.shutdown_deadline = Some(Instant::now() + self.shutdown_timeout());
             return None;
@@ -93,7 +94,8 @@ impl Agent {
         };
         self.shared.runner.shutdown().await;
         let member_stopped = timeout(MEMBER_SHUTDOWN_TIMEOUT, self.shared.member.shutdown()).await;
-        // The rest can take a second, so hand over first. The next agent needs that time.
+        // Resign before the remaining cleanup, which can take a second. The next agent needs that
+        // time to renew the lease.
         if let Some(role) = self.active_role.take().filter(|_| member_stopped.is_ok()) {
             role.resign();
         }

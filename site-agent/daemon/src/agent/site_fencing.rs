@@ -1,10 +1,10 @@
-//! Powers off another site's machines when a majority cannot reach that site and a ticket waits for
-//! the proof.
+//! Powers off another site's machines when a majority cannot reach that site and a takeover needs
+//! proof that the site is off.
 //!
-//! The member decides when (`tierce_ticket::remote_fencing`), and the file's fence devices do it.
-//! The proof covers the whole site, so each machine is checked twice. One machine could switch
-//! another back on during the first round. Once all were seen off, none is left to do that, and the
-//! second round finds any machine that is on again.
+//! The member decides when to fence (`tierce_ticket::remote_fencing`). This module operates the
+//! fence devices from agent.toml, in two rounds. The first round switches each machine off, but a
+//! machine that is still running could switch another back on meanwhile. The second round therefore
+//! checks that all machines are still off.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tierce_api::finding::Finding;
 use tierce_config::FenceConfig;
 use tierce_fencing::{
-    Action, Delay, Fencer, Outcome, Proof, Request, Settings, UnknownReason, Verdict,
+    Action, Delay, Fencer, FencerSettings, Outcome, Proof, Request, UnknownReason, Verdict,
 };
 use tierce_remedy::Tierce;
 use tierce_ticket::ids::{MemberName, SessionId};
@@ -50,8 +50,10 @@ impl Agent {
             if self.site_fencers.iter().any(|site_fencer| site_fencer.config == *fence) {
                 continue;
             }
-            let settings =
-                Settings { local_node: self.shared.member_name.to_string(), ..Settings::default() };
+            let settings = FencerSettings {
+                local_node: self.shared.member_name.to_string(),
+                ..FencerSettings::default()
+            };
             let fencer = fence
                 .build_topology()
                 .and_then(|(devices, levels)| Fencer::new(settings, devices, levels));
@@ -66,7 +68,7 @@ impl Agent {
                     });
                 }
                 Err(e) => {
-                    self.shared.raise_alarm(format!("{} cannot be switched off: {e}", fence.site))
+                    self.shared.raise_alarm(format!("{} cannot be switched off: {e}", fence.site));
                 }
             }
         }
@@ -77,10 +79,11 @@ impl Agent {
             .state()
             .fence_device_findings
             .retain(|site, _| config.fences.iter().any(|f| f.site == *site));
-        self.send_to_member(Input::SetFenceableSites(config.fencing_triggers()));
+        self.send_to_member(Input::SetFenceableSites(config.power_off_policies()));
     }
 
-    /// Without monitoring, a wrong password would show only during a takeover.
+    /// Tests each fence device once per `FENCE_MONITOR_INTERVAL`. Otherwise a fault such as a wrong
+    /// password would show only during a takeover.
     pub(super) fn monitor_fence_devices(&mut self) {
         let now = Instant::now();
         for site_fencer in &mut self.site_fencers {
@@ -159,7 +162,8 @@ impl FencingJob {
             let _ = self.shared.member.try_send_input(Input::PowerOffConfirmed(*session));
         }
         self.shared.raise_alarm(format!("all machines of {site} are confirmed off"));
-        // Restore power only after the tickets have moved. Earlier, the site could only interfere.
+        // Restore power only when no ticket needs the proof any more, so that the fenced site
+        // cannot interfere with the takeover.
         while self.is_proof_needed().await == Some(true) {
             sleep(POWER_RESTORE_POLL_INTERVAL).await;
         }
@@ -185,8 +189,9 @@ impl FencingJob {
         for action in [Action::Off, Action::Status] {
             for outcome in self.run_on_all_machines(action, reason).await {
                 let off = match outcome.verdict {
-                    // A fence agent that cannot report "off" has given its proof by switching. Now
-                    // it is enough that the machine is not on again.
+                    // Some fence agents cannot report "off". Their successful switch in the first
+                    // round is the proof, so the status round only requires that the machine is not
+                    // reported as on.
                     Verdict::Unknown(UnknownReason::Unproven) => action == Action::Status,
                     _ => outcome.verdict.proof().is_some_and(Proof::is_machine_stopped),
                 };
@@ -208,7 +213,7 @@ impl FencingJob {
         let tasks: Vec<_> = self.machines.iter().map(spawn_request).collect();
         let mut outcomes = Vec::new();
         for task in tasks {
-            outcomes.extend(task.await.ok()); // a task ends early only with the runtime
+            outcomes.extend(task.await.ok()); // fails only if the runtime shuts down
         }
         outcomes
     }

@@ -22,10 +22,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::report_listener::ReportListener;
+use super::report_listener::StandbyListener;
 use super::startup::{StartError, bind_metrics, notify_systemd};
 use super::uplink::{CUT_OFF_REASON, UplinkMonitor};
-use super::{SignalAction, Signals};
+use super::{SignalAction, SignalListener};
 use crate::backend::SiteBackend;
 use crate::control::{self, relay};
 use crate::limits::{FINAL_RENEWAL_TIMEOUT, MAX_PENDING_JOURNAL_WRITES, RECONNECT_DELAY};
@@ -48,7 +48,7 @@ pub(super) async fn stand_by_until_activated(
     active_config: &SharedConfig,
     path: &Path,
     socket: &Path,
-    signals: &mut Signals,
+    signals: &mut SignalListener,
 ) -> Result<Option<Activation>, StartError> {
     let start_services = async |config: &Config| {
         StandbyServices::start(
@@ -94,10 +94,10 @@ async fn feed_watchdog() {
     }
 }
 
-/// Serves operators while another node acts for the site. It forwards their commands and
-/// contributes to reports.
+/// The listeners of an agent on standby. They relay operators' commands to the active agent, and
+/// serve metrics and diagnostic reports.
 pub(super) struct StandbyServices {
-    report_listener: ReportListener,
+    report_listener: StandbyListener,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -127,7 +127,7 @@ impl StandbyServices {
             metrics_listener
                 .map(|listener| tokio::spawn(metrics::serve_standby(listener, tenant, site))),
         );
-        Ok(Self { report_listener: ReportListener::spawn(config), tasks })
+        Ok(Self { report_listener: StandbyListener::spawn(config), tasks })
     }
 
     pub(super) async fn stop(self) {
@@ -150,7 +150,9 @@ async fn wait_for_activation(socket: &Path, mut uplink: UplinkMonitor) -> Activa
                 let (node_writer, mut node_reader) = connection.split();
                 let message = tokio::select! {
                     message = node_reader.receive() => message,
-                    () = uplink.wait_until_ineligible() => Ok(NodeToAgent::Terminate(CUT_OFF_REASON.to_owned())),
+                    () = uplink.wait_until_ineligible() => {
+                        Ok(NodeToAgent::Terminate(CUT_OFF_REASON.to_owned()))
+                    }
                 };
                 match message {
                     Ok(NodeToAgent::Activate(journal)) => {
@@ -176,16 +178,19 @@ fn build_activation(
     node_reader: AgentReadHalf,
     uplink: UplinkMonitor,
 ) -> Activation {
-    let (to_site, journal_writes) = mpsc::channel(MAX_PENDING_JOURNAL_WRITES);
+    let (request_tx, journal_writes) = mpsc::channel(MAX_PENDING_JOURNAL_WRITES);
     let (write_acks, ack_rx) = mpsc::channel(MAX_PENDING_JOURNAL_WRITES);
-    let Journal { head, is_complete: whole, records } = journal;
+    let Journal { head, is_complete, records } = journal;
     let records = records.into_iter().map(|Record { kind, payload }| OwnedRecord { kind, payload });
     let journal = SiteJournal {
         store_id: head.store_id,
-        age: StoreAge { open_count: head.open_count, record_count: head.records_written },
-        is_known_complete: whole,
+        store_counters: StoreAge {
+            open_count: head.open_count,
+            record_count: head.records_written,
+        },
+        is_known_complete: is_complete,
         records: records.collect(),
-        requests: to_site,
+        requests: request_tx,
         acks: ack_rx,
     };
     Activation { uplink, journal, node_writer, node_reader, journal_writes, write_acks }
@@ -208,17 +213,18 @@ pub(super) struct NodeBridge {
     write_acks: mpsc::Sender<SiteWriteAck>,
 }
 
-/// Held while this agent acts for its site.
+/// Exists while this agent is the active agent of a multi-node site.
 pub(super) struct ActiveRole {
     pub(super) deactivation_reason: oneshot::Receiver<String>,
-    /// Set after a termination signal.
+    /// The time at which the agent gives up the active role. Set after a termination signal.
     pub(super) resign_at: Option<Instant>,
     /// The node keeps this agent active until this task is aborted or the process exits.
     bridge_task: JoinHandle<()>,
 }
 
 impl ActiveRole {
-    /// Resigning right after a renewal leaves the next agent the most lease time.
+    /// Schedules the resignation for the next lease renewal, which leaves the next agent the most
+    /// lease time. Waits at most `FINAL_RENEWAL_TIMEOUT` for that renewal.
     pub(super) fn resign_after_renewal(&mut self) {
         self.resign_at.get_or_insert(Instant::now() + FINAL_RENEWAL_TIMEOUT);
     }
@@ -234,7 +240,8 @@ impl ActiveRole {
 }
 
 impl NodeBridge {
-    /// Forwards messages until this agent is deactivated, then sends the reason.
+    /// Spawns a task that forwards messages until this agent is deactivated. The cause then arrives
+    /// in `ActiveRole::deactivation_reason`.
     pub(super) fn spawn(self, member: MemberHandle) -> ActiveRole {
         let Self { uplink, mut node_writer, mut node_reader, mut journal_writes, write_acks } =
             self;

@@ -95,7 +95,8 @@ impl Agent {
     }
 
     pub(super) fn retry_due_tickets(&mut self) {
-        // A frozen ticket outlives its lease, but somebody may have forced it elsewhere by now.
+        // Retry only while the lease is valid. With loss policy freeze, this site keeps a ticket
+        // after its lease has ended, but an operator may have forced it to another site by then.
         if runner::now() < self.lease_deadline {
             let now = Instant::now();
             self.retry_blocked_tickets(|_, at| at <= now);
@@ -119,7 +120,8 @@ impl Agent {
         }
     }
 
-    /// `tierce tickets resume`, typed at any site, removes the record of a failed start.
+    /// Retries a blocked ticket if the ledger no longer records its failed start. An operator
+    /// removes that record with `tierce tickets resume`, at any site.
     pub(super) async fn retry_if_resumed(&mut self, ticket: TicketId) {
         if !self.shared.state().ticket_failures.contains_key(&ticket) {
             return;
@@ -186,8 +188,12 @@ fn retry_delay(failures: u32) -> Duration {
     MIN_START_RETRY_DELAY.saturating_mul(2u32.saturating_pow(failures)).min(MAX_START_RETRY_DELAY)
 }
 
-/// `from` is the site that the ticket was moved from. Returns `None` if the term is over, or if the
-/// ledger already has the handover or forced revoke that `cause` could lead to.
+/// Decides whether a failed ticket should leave this site. `from` is the site that the ticket was
+/// moved from.
+///
+/// Returns `None` if there is nothing to decide: `term` is over, a forced revoke is under way, or a
+/// handover is under way. A failed stop is the exception to the last case: it is evaluated only
+/// during a handover to another site.
 async fn evaluate_handover(
     shared: &AgentContext,
     ticket: TicketId,

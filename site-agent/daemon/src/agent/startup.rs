@@ -4,9 +4,9 @@
 //! control socket → metrics. The lock on the data directory proves that the previous agent on this
 //! node has exited. That allows this agent to take over its session.
 //!
-//! An agent exits when its disk is full (R6), and its service manager restarts it. If the disk is
-//! still full, it would take part briefly and fail at its next decision. After a few such rounds,
-//! the service manager would give up. So the agent waits here for free space.
+//! An agent exits when its disk is full (R6), and its service manager restarts it. If the disk were
+//! still full, the agent would fail again at its next write, and after a few restarts the service
+//! manager would give up. The agent therefore waits for free space before it starts.
 
 use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use sd_notify::NotifyState;
-use tierce_config::{Config, DiagnosticLevel, check};
+use tierce_config::{Config, DiagnosticLevel, check_config};
 use tierce_link::pki::{CERT_FILE, MemberCredentials};
 use tierce_link::{Settings, TenantQuota};
 use tierce_member::{
@@ -33,7 +33,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::standby::Activation;
-use super::{Agent, SignalAction, Signals};
+use super::{Agent, SignalAction, SignalListener};
 use crate::authority::configure_authority;
 use crate::backend::SiteBackend;
 use crate::control::response::{error_view, exit_code};
@@ -119,10 +119,11 @@ impl StartError {
     }
 }
 
-/// Held until the process exits.
+/// Excludes other agents from the data directory. The lock is held until the process exits.
 pub(crate) type DataDirLock = Flock<File>;
 
-/// Creates and locks the data directory. This comes first, because everything else is in it.
+/// Creates and locks the data directory. Call this before opening any of the agent's state, which
+/// is all stored there.
 pub(crate) fn lock_data_dir(data: &Path) -> Result<DataDirLock, StartError> {
     let mut dir = DirBuilder::new();
     dir.recursive(true).mode(0o700);
@@ -130,7 +131,8 @@ pub(crate) fn lock_data_dir(data: &Path) -> Result<DataDirLock, StartError> {
     let path = data.join("agent.lock");
     let mut file = secret::open_lock_file(&path)
         .map_err(StartError::io(format!("opening {}", path.display())))?;
-    // An agent that was killed just now holds the lock for some more milliseconds.
+    // Retry for half a second, because an agent that was just killed holds the lock a little
+    // longer.
     for _ in 0..50 {
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(lock) => return Ok(lock),
@@ -146,7 +148,7 @@ pub(crate) fn lock_data_dir(data: &Path) -> Result<DataDirLock, StartError> {
 }
 
 /// Refuses control requests while waiting. Returns false if a termination signal arrives first.
-pub(super) async fn wait_for_disk_space(config: &Config, signals: &mut Signals) -> bool {
+pub(super) async fn wait_for_disk_space(config: &Config, signals: &mut SignalListener) -> bool {
     let Err(e) = check_free_space(&store_dir(config)) else { return true };
     let inspect = remedy!("df {}", config.data.display());
     tracing::error!("{e}; {}; inspect: {inspect}; {}", e.effect(), e.next_step());
@@ -169,9 +171,11 @@ pub(super) async fn wait_for_disk_space(config: &Config, signals: &mut Signals) 
             NotifyState::Status(&status),
         ]);
         tokio::select! {
-            action = timeout(DISK_SPACE_POLL_INTERVAL, signals.recv()) => if let Ok(SignalAction::Terminate) = action {
-                return false;
-            },
+            action = timeout(DISK_SPACE_POLL_INTERVAL, signals.recv()) => {
+                if let Ok(SignalAction::Terminate) = action {
+                    return false;
+                }
+            }
             () = &mut refuse_requests => {}
         }
     }
@@ -180,8 +184,8 @@ pub(super) async fn wait_for_disk_space(config: &Config, signals: &mut Signals) 
     true
 }
 
-/// Checks now that this node has the certificate to act for its site. Otherwise the problem would
-/// show only when the other nodes are lost.
+/// Checks that this node has its site's certificate, which it needs to become active. Without this
+/// check at startup, the problem would show only when the other nodes are lost.
 pub(super) fn check_site_certificate(config: &Config) -> Result<(), StartError> {
     let file = config.pki_dir().join(CERT_FILE);
     let reason = match MemberCredentials::load(&config.pki_dir()).map(|dir| dir.info.identity) {
@@ -198,8 +202,8 @@ pub(super) fn check_site_certificate(config: &Config) -> Result<(), StartError> 
     Err(StartError::NoSiteCertificate(reason))
 }
 
-/// Rereads the file, because an agent may have stood by for months. If the new file cannot be used,
-/// logs why and keeps the old settings.
+/// Rereads the configuration at activation, because the agent may have been on standby for months.
+/// If the new configuration cannot be used, logs the reason and returns the old one.
 pub(super) fn reload_or_keep_config(config: Config, path: &Path) -> Config {
     let log_fallback =
         |reason: &str| tracing::error!("keeping the previous configuration: {reason}");
@@ -225,7 +229,8 @@ pub(super) async fn start_agent(
     for finding in check_config(&config).iter().filter(|f| f.level == DiagnosticLevel::Warning) {
         tracing::warn!("configuration {finding}");
     }
-    // At a multi-node site the nodes keep the journal, and the local store is always empty.
+    // The check for an empty store does not apply to a multi-node site. There the nodes keep the
+    // journal, and the local store is always empty.
     if activation.is_none() {
         super::known_sites::reject_second_cluster(&config)?;
     }
@@ -234,11 +239,11 @@ pub(super) async fn start_agent(
 
     let timing = config.timing();
     let link = Settings::for_renewal_period(timing.renew_interval, timing.tolerated_losses);
-    let marks = tierce_trace::default_volatile_dir();
+    let marker_dir = tierce_trace::default_volatile_dir();
     let host = Host::start_single_member(HostOptions {
         listen_addr: config.listen,
         link_settings: link,
-        boot_marker_dir: marks,
+        boot_marker_dir: marker_dir,
     })?;
     let mut active_role = None;
     let (member, member_events) = if let Some(activation) = activation {

@@ -1,7 +1,7 @@
 //! Moves the active role from a node that has no link to the other members to a node that has one.
 //!
-//! An agent that is cut off stops standing by, and its node reports that in the CIB. The active
-//! agent yields only to an agent that still stands by, so the role does not keep rotating when all
+//! A standby agent that is cut off withdraws as a candidate, and its node reports that in the CIB.
+//! The active agent yields only if a candidate remains, so the role does not keep rotating when all
 //! nodes are cut off.
 
 use std::future::pending;
@@ -35,7 +35,7 @@ impl UplinkMonitor {
         let others = config.members.iter().filter(|member| member.name != config.site);
         let names: Vec<String> = others.flat_map(|member| member.addresses.clone()).collect();
         let source = config.listen.ip();
-        // A lookup can block for seconds when the link is down, so it has a thread of its own.
+        // Name resolution can block for seconds when the link is down, so it has its own thread.
         let (resolved, targets) = watch::channel(Vec::new());
         let resolve = move || {
             while !resolved.is_closed() {
@@ -63,7 +63,8 @@ impl UplinkMonitor {
             }
         };
         let thread = || std::thread::Builder::new().name("uplink".to_owned());
-        // A frozen ticket keeps running without a link, so a change of agents could only stop it.
+        // Do not monitor if a ticket has loss policy freeze. Its service keeps running without a
+        // link, so changing the active agent gains nothing and could stop the service.
         if config.ticket_policies().iter().all(|(_, policy)| policy.on_loss != LossPolicy::Freeze)
             && let Err(e) = thread().spawn(resolve).and_then(|_| thread().spawn(probe))
         {
@@ -100,7 +101,8 @@ impl UplinkMonitor {
         }
     }
 
-    /// Completes when the link is back, or when no other agent becomes active.
+    /// Completes when this node is not cut off, or when the site has had no other active agent for
+    /// `UPLINK_PROBE_THRESHOLD` polls in a row.
     pub(super) async fn wait_until_eligible(&self) {
         let mut vacant_polls = 0;
         while vacant_polls < UPLINK_PROBE_THRESHOLD && *self.is_cut_off.borrow() {
@@ -109,8 +111,8 @@ impl UplinkMonitor {
         }
     }
 
-    /// Completes with the reason when this node is cut off, no ticket freezes, and another agent
-    /// stands by.
+    /// Completes when this node is cut off, no ticket has loss policy freeze, and another agent is
+    /// ready to take over. Returns the reason for the log.
     pub(super) async fn wait_until_should_yield(mut self, member: &MemberHandle) -> String {
         sleep(MIN_ACTIVE_DURATION).await;
         loop {

@@ -8,8 +8,8 @@ use tierce_cluster::view::FencingView;
 use tierce_config::AlertKind::{Data, Fencing, Status};
 use tierce_hooks::Event;
 
-/// A finding is raised or resolved only after this many consecutive polls, so a quick move raises
-/// none.
+/// A finding is raised or resolved only after this many consecutive polls agree, so the brief
+/// outage of a planned move raises no alert.
 const DEBOUNCE_POLLS: u8 = 3;
 
 /// Identifies a finding across polls.
@@ -17,7 +17,8 @@ const DEBOUNCE_POLLS: u8 = 3;
 struct FindingKey {
     severity: Severity,
     cause: Cause,
-    /// The ticket name if there is one, because texts contain changing times and amounts.
+    /// The finding's ticket name or, without a ticket, usually its text. The name is preferred,
+    /// because texts can contain times and amounts that change between polls.
     subject: String,
 }
 
@@ -33,7 +34,7 @@ fn finding_key(finding: &Finding) -> FindingKey {
 struct TrackedFinding {
     finding: Finding,
     is_raised: bool,
-    /// Reset by any poll that agrees with `is_raised`.
+    /// The number of consecutive polls that disagree with `is_raised`.
     contradicting_polls: u8,
 }
 
@@ -96,8 +97,9 @@ impl ChangeDetector {
         events
     }
 
-    /// The first call reports the fencings from `since` on, in Unix seconds. One of them may have
-    /// hit the node of the previously active agent.
+    /// Returns an event for each fencing that has newly ended. The first call includes those that
+    /// ended at or after `since` (Unix seconds), because the previous active agent could not report
+    /// the fencing of its own node.
     pub(super) fn update_fencings(&mut self, observed: Vec<FencingView>, since: u64) -> Vec<Event> {
         let is_new = |fencing: &&FencingView| {
             self.fencings

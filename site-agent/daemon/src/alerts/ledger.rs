@@ -3,43 +3,45 @@
 use tierce_config::AlertKind::{Data, Fencing, Site, Ticket};
 use tierce_hooks::Event;
 use tierce_ticket::data::DataEvent;
-use tierce_ticket::registry::RegistryEvent as Decision;
+use tierce_ticket::registry::RegistryEvent;
 
 /// `ticket` and `text` come from the history row. Returns `None` for bookkeeping decisions.
 pub(super) fn event_for_decision(
-    decision: &Decision,
+    decision: &RegistryEvent,
     ticket: Option<String>,
     text: &str,
 ) -> Option<Event> {
     let (kind, change, site, term) = match decision {
-        Decision::Granted { site, term, .. } => {
+        RegistryEvent::Granted { site, term, .. } => {
             (Ticket, "granted", Some(site.as_str()), Some(term))
         }
-        Decision::Released { site, term, .. } => {
+        RegistryEvent::Released { site, term, .. } => {
             (Ticket, "released", Some(site.as_str()), Some(term))
         }
-        Decision::TicketLost { site, term, .. } => {
+        RegistryEvent::TicketLost { site, term, .. } => {
             (Ticket, "taken-back", Some(site.as_str()), Some(term))
         }
-        Decision::HandoverStarted { to: Some(to), .. } => {
+        RegistryEvent::HandoverStarted { to: Some(to), .. } => {
             (Ticket, "moving", Some(to.as_str()), None)
         }
-        Decision::HandoverStarted { from, .. } => (Ticket, "revoking", Some(from.as_str()), None),
-        Decision::ForcedRevokeStarted { term, .. } => (Ticket, "revoking", None, Some(term)),
-        Decision::HandoverCancelled { .. } => (Ticket, "cancelled", None, None),
-        Decision::Proposed { to, .. } => (Ticket, "proposed", Some(to.as_str()), None),
-        Decision::HoldChanged { .. } => (Ticket, "hold", None, None),
-        Decision::TicketSet { .. } => (Ticket, "set", None, None),
-        Decision::TicketRemoved { .. } => (Ticket, "removed", None, None),
-        Decision::SessionOpened { site, .. } => (Site, "up", Some(site.as_str()), None),
-        Decision::SessionClosed { site, .. } => (Site, "left", Some(site.as_str()), None),
-        Decision::SessionExpired { site, .. } => (Site, "lost", Some(site.as_str()), None),
-        Decision::SiteDeclared { site, .. } => (Site, "declared", Some(site.as_str()), None),
-        Decision::MemberRemoved { name } => (Site, "removed", Some(name.as_str()), None),
-        Decision::ConfigurationChanged { .. } => (Site, "reconfigured", None, None),
-        Decision::Forged { .. } => (Site, "forged", None, None),
-        Decision::ProofImproved { .. } => (Fencing, "proved", None, None),
-        Decision::Data { event: what, .. } => match what {
+        RegistryEvent::HandoverStarted { from, .. } => {
+            (Ticket, "revoking", Some(from.as_str()), None)
+        }
+        RegistryEvent::ForcedRevokeStarted { term, .. } => (Ticket, "revoking", None, Some(term)),
+        RegistryEvent::HandoverCancelled { .. } => (Ticket, "cancelled", None, None),
+        RegistryEvent::Proposed { to, .. } => (Ticket, "proposed", Some(to.as_str()), None),
+        RegistryEvent::HoldChanged { .. } => (Ticket, "hold", None, None),
+        RegistryEvent::TicketSet { .. } => (Ticket, "set", None, None),
+        RegistryEvent::TicketRemoved { .. } => (Ticket, "removed", None, None),
+        RegistryEvent::SessionOpened { site, .. } => (Site, "up", Some(site.as_str()), None),
+        RegistryEvent::SessionClosed { site, .. } => (Site, "left", Some(site.as_str()), None),
+        RegistryEvent::SessionExpired { site, .. } => (Site, "lost", Some(site.as_str()), None),
+        RegistryEvent::SiteDeclared { site, .. } => (Site, "declared", Some(site.as_str()), None),
+        RegistryEvent::MemberRemoved { name } => (Site, "removed", Some(name.as_str()), None),
+        RegistryEvent::ConfigurationChanged { .. } => (Site, "reconfigured", None, None),
+        RegistryEvent::Forged { .. } => (Site, "forged", None, None),
+        RegistryEvent::ProofImproved { .. } => (Fencing, "proved", None, None),
+        RegistryEvent::Data { event: data_event, .. } => match data_event {
             DataEvent::Promoted { fork, .. } => (Data, "promoted", Some(fork.copy.site()), None),
             DataEvent::Diverged { copy, .. } => (Data, "diverged", Some(copy.site()), None),
             DataEvent::Rejoined { copy, .. } => (Data, "rejoined", Some(copy.site()), None),
@@ -49,11 +51,11 @@ pub(super) fn event_for_decision(
             DataEvent::Configured { .. } => (Data, "set", None, None),
             DataEvent::Reported => return None,
         },
-        Decision::KeyAdded { .. }
-        | Decision::AttributeSet { .. }
-        | Decision::RecordUpdated { .. }
-        | Decision::StartCleared { .. }
-        | Decision::Skipped { .. } => {
+        RegistryEvent::KeyAdded { .. }
+        | RegistryEvent::AttributeSet { .. }
+        | RegistryEvent::RecordUpdated { .. }
+        | RegistryEvent::StartCleared { .. }
+        | RegistryEvent::Skipped { .. } => {
             return None;
         }
     };

@@ -13,7 +13,7 @@ use tierce_config::{AlertConfig, AlertKind};
 use tierce_hooks::{Event, MAX_QUEUED_EVENTS};
 use tierce_remedy::Tierce;
 use tierce_ticket::ids::LogIndex;
-use tierce_ticket::registry::{Registry, RegistryEvent as Decision, Ticket};
+use tierce_ticket::registry::{Registry, RegistryEvent, Ticket};
 use tokio::time::sleep;
 
 use crate::format::format_utc;
@@ -46,16 +46,16 @@ fn send_redacted(shared: &AgentContext, events: Vec<Event>) {
     if events.is_empty() || shared.config().alerts.is_empty() {
         return;
     }
-    let mut secrets = build_redactor(&shared.config());
+    let mut redactor = build_redactor(&shared.config());
     let state = shared.state();
     state
         .cluster_object_names
         .iter()
         .chain(state.ticket_names.values())
-        .for_each(|name| secrets.allow_name(name));
+        .for_each(|name| redactor.allow_name(name));
     drop(state);
     for event in events {
-        let text = secrets.redact_text(event.field("text"));
+        let text = redactor.redact_text(event.field("text"));
         send_event(shared, event.with_field("text", text));
     }
 }
@@ -74,10 +74,10 @@ pub(crate) fn report_ledger_entry(
     shared: &AgentContext,
     index: LogIndex,
     wall_ms: u64,
-    decisions: &[Decision],
+    decisions: &[RegistryEvent],
 ) {
-    // An agent that catches up must not alert on old entries. The filter applies only shortly after
-    // startup, because wall clocks are not trusted.
+    // An agent that catches up with the ledger must not alert on old entries. The filter applies
+    // only shortly after startup, so that a wrong wall clock cannot suppress alerts for ever.
     let is_old =
         shared.active_since.elapsed() < MAX_ALERT_BACKLOG_AGE && wall_ms < backlog_cutoff_ms();
     if is_old || shared.config().alerts.is_empty() {
@@ -109,7 +109,8 @@ fn backlog_cutoff_ms() -> u64 {
     tierce_member::now().wall_ms.saturating_sub(MAX_ALERT_BACKLOG_AGE.as_millis() as u64)
 }
 
-/// Runs until the member has shut down. Skips polling while no hooks are configured.
+/// Polls the findings, data copies and node fencings, and sends an alert for each change. Skips the
+/// polls while no hooks are configured, and ends when the member has shut down.
 pub(crate) async fn watch_for_changes(shared: Arc<AgentContext>) {
     let (mut detector, mut interval) = (ChangeDetector::default(), TICK_INTERVAL);
     loop {
@@ -123,15 +124,15 @@ pub(crate) async fn watch_for_changes(shared: Arc<AgentContext>) {
             return;
         };
         let tickets: Vec<&Ticket> =
-            context.facts.registry.iter().flat_map(Registry::tickets).collect();
+            context.member_state.registry.iter().flat_map(Registry::tickets).collect();
         let mut events =
-            detector.update_findings(context.findings(&tickets), context.facts.is_quorate());
+            detector.update_findings(context.findings(&tickets), context.member_state.is_quorate());
         if events.len() > MAX_FINDINGS {
             let omitted = events.split_off(MAX_FINDINGS).len();
             let text = format!("{omitted} further changes have no alert; see {}", Tierce::Status);
             events.push(Event::new(AlertKind::Status.word(), "more", &text));
         }
-        if context.facts.is_quorate() {
+        if context.member_state.is_quorate() {
             let copies = tickets.iter().map(|t| (t.name.as_str(), context.copy_views(t)));
             events.extend(detector.update_copies(copies));
         }

@@ -1,4 +1,4 @@
-//! The errors of all backends.
+//! The errors of backend requests and of configuration reloads.
 
 use std::io;
 
@@ -54,7 +54,7 @@ pub(crate) enum BackendError {
 }
 
 impl BackendError {
-    /// Wraps an error of parsing a CIB, or of planning with it.
+    /// Wraps an error from parsing a CIB or from running the scheduler on it.
     pub(super) fn invalid_cib(error: impl std::error::Error + Send + Sync + 'static) -> Self {
         Self::InvalidCib(Box::new(error))
     }

@@ -13,7 +13,9 @@ pub(crate) const MAX_FOLLOWER_POLL_INTERVAL: Duration = Duration::from_millis(20
 pub(crate) const FOLLOWER_SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Used while waiting for the cluster to start or stop resources.
 pub(crate) const CLUSTER_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The time between two observations of Pacemaker's units while its CIB stays the same.
+/// The time between two checks of the systemd units that Pacemaker manages, while the CIB does not
+/// change.
 pub(crate) const UNIT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The time for all nodes to remove the drop-ins of a unit that has left its ticket.
+/// When a systemd unit no longer depends on a ticket, the nodes get this long to remove the drop-in
+/// that binds it to the ticket. Only then may Pacemaker start the unit freely.
 pub(crate) const UNIT_UNBIND_DELAY: Duration = Duration::from_secs(3);

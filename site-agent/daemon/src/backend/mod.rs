@@ -2,12 +2,13 @@
 //!
 //! | backend | who runs the services | who enforces the lease |
 //! |---|---|---|
-//! | `standalone` | the runner, from the agent's file | the agent's guard |
+//! | `standalone` | the runner, from agent.toml | the agent's guard |
 //! | `cluster` | Tierce's own nodes | each node and its guard |
 //! | `pacemaker` | Pacemaker | an agent and its guard on each node |
 //!
-//! At every site, the runner's state machine orders the resources of the agent's file and the
-//! endpoints. A cluster is one more part of each ticket in that machine.
+//! At every kind of site, the runner's state machine starts and stops a ticket's endpoints and its
+//! resources from agent.toml, in order. It treats all the ticket's cluster resources as one more
+//! step in that order.
 
 pub(crate) mod cluster;
 mod error;
@@ -27,7 +28,7 @@ use tierce_ticket::data::RejoinPolicy;
 use tierce_trace::ReportArchive;
 
 pub(crate) use error::{BackendError, ReloadError};
-use pacemaker::followers::Followers;
+use pacemaker::followers::FollowerLeases;
 pub(crate) use standalone::Standalone;
 pub(crate) use tierce_cluster::observation::SiteObservation;
 pub(crate) use tierce_cluster::observation::tickets::ServiceState;
@@ -46,12 +47,12 @@ pub(crate) fn select_backend(config: &Config) -> Arc<dyn SiteBackend> {
     }
 }
 
-/// Runs and observes the resources that a site manages outside of the agent's file.
+/// Runs and observes the resources that are defined in a site's cluster rather than in agent.toml.
 ///
-/// A method with a default is a feature that only some kinds of site have.
+/// Methods with a default implementation matter only for some kinds of site.
 #[async_trait]
 pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
-    /// The name of the site's resource manager in status. `None` for a single machine.
+    /// Identifies the site's resource manager in the status output. `None` for a single machine.
     fn manager_name(&self) -> Option<String>;
 
     /// Returns true if the site may have other nodes, and a resource manager that places the
@@ -89,7 +90,7 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
         &self,
         ticket: &str,
         timeout: Duration,
-    ) -> Result<Activity, BackendError>;
+    ) -> Result<ResourceActivity, BackendError>;
 
     /// Reads the state of `tickets`. Returns `previous` if nothing has changed since.
     async fn observe_site(
@@ -98,8 +99,9 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
         previous: SiteObservation,
     ) -> Result<SiteObservation, BackendError>;
 
-    /// Passes renewed leases to a backend that [enforces](Self::enforces_leases) them. A lease in
-    /// `draining` never grants its ticket, because it may arrive after the release.
+    /// Passes renewed leases to a backend that [enforces](Self::enforces_leases) them. The leases
+    /// in `draining` belong to tickets that are being stopped. They only extend a deadline and
+    /// never grant the ticket, because they may arrive after its release.
     async fn extend_leases(
         &self,
         _running: Vec<HeldLease>,
@@ -108,12 +110,13 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
         Ok(())
     }
 
-    /// Adds the protections of the backend's resources, unless it has its own reconciler.
+    /// Registers the gates, systemd drop-ins and cgroups of the backend's resources for periodic
+    /// repair. A backend with its own reconciler registers nothing.
     fn add_reconciler_targets(&self, _reconciler: &mut tierce_reconciler::Reconciler) {}
 
     /// Returns `None` if `state` needs no action. The runner calls this for each ticket that it has
     /// started.
-    fn correction_for_running_ticket(&self, _state: &ServiceState) -> Option<Correction> {
+    fn correction_for_running_ticket(&self, _state: &ServiceState) -> Option<CorrectiveAction> {
         None
     }
 
@@ -136,8 +139,9 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
         None
     }
 
-    /// The agents of the other nodes, if they get their leases from this one.
-    fn followers(&self) -> Option<&Followers> {
+    /// Returns the lease table of the other nodes' agents, if this is the active agent of a
+    /// Pacemaker site.
+    fn followers(&self) -> Option<&FollowerLeases> {
         None
     }
 
@@ -146,8 +150,8 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
         None
     }
 
-    /// Applies the backend's part of a reloaded file, or refuses the file. `active` lists the
-    /// tickets under which this agent may run something.
+    /// Applies the backend's part of a reloaded configuration, or refuses the reload. `active`
+    /// lists the tickets whose resources may be running.
     async fn reload_config(
         &self,
         _old: &Config,
@@ -157,8 +161,8 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
         Ok(())
     }
 
-    /// Rewinds or reseeds this machine's copy of a ticket's data, and returns what was saved.
-    /// `copies` are the tasks beside the runner, if this agent has one.
+    /// Rewinds or reseeds this machine's copy of a ticket's data, and returns a summary for the
+    /// operator. `copies` holds the runner's copy tasks, and is `None` on a standby agent.
     async fn rejoin_copy(
         &self,
         copies: Option<&CopyTasks>,
@@ -180,13 +184,14 @@ pub(crate) trait SiteBackend: std::fmt::Debug + Send + Sync {
     /// a command line and returns its output.
     fn add_diagnostics(
         &self,
-        _parcel: &mut ReportArchive,
+        _archive: &mut ReportArchive,
         _run: fn(&[&str]) -> Vec<u8>,
     ) -> Option<Vec<u8>> {
         None
     }
 
-    /// The owner in the flight recordings of the backend's own process, if it has one.
+    /// Returns the owner label that identifies the flight recordings of the backend's node process,
+    /// if the backend has such a process.
     fn recorder_owner(&self) -> Option<String> {
         None
     }
@@ -208,7 +213,7 @@ pub(crate) enum DrainOutcome {
 
 /// The state of a ticket's resources in a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Activity {
+pub(crate) enum ResourceActivity {
     Allowed,
     /// This node no longer allows the resources to run, but some have not stopped.
     Lingering,
@@ -230,8 +235,8 @@ pub(crate) enum AgentRole<'a> {
 
 /// The runner's reaction when the resources of a running ticket deviate from the desired state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Correction {
-    /// The site gives the ticket up, for this reason.
+pub(crate) enum CorrectiveAction {
+    /// The site gives the ticket up. The string is the reason.
     GiveUp(String),
     /// The site gives the ticket up if no node can promote its data.
     GiveUpIfBlocked,

@@ -1,5 +1,5 @@
-//! A site of one machine. The agent's file lists all its resources, and the runner runs them. So
-//! the set of resources that this backend manages is empty.
+//! The backend for a single-machine site. It manages no resources itself, because the runner runs
+//! all of them from agent.toml.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use tierce_cluster::control::HeldLease;
 use tierce_config::Config;
 
-use super::{Activity, AgentRole, BackendError, ReloadError, SiteBackend, SiteObservation};
+use super::{AgentRole, BackendError, ReloadError, ResourceActivity, SiteBackend, SiteObservation};
 
 #[derive(Debug)]
 pub(crate) struct Standalone;
@@ -42,8 +42,8 @@ impl SiteBackend for Standalone {
         Ok(())
     }
 
-    async fn probe_activity(&self, _: &str, _: Duration) -> Result<Activity, BackendError> {
-        Ok(Activity::Stopped)
+    async fn probe_activity(&self, _: &str, _: Duration) -> Result<ResourceActivity, BackendError> {
+        Ok(ResourceActivity::Stopped)
     }
 
     async fn reload_config(

@@ -26,6 +26,7 @@ use tierce_ticket::configuration::Role;
 use tierce_ticket::entry::{LossPolicy, Policy, Proof, SiteState};
 use tierce_ticket::ids::{LogIndex, MemberName, NameError, StoreId, Term, TicketName};
 use tierce_ticket::registry::Ownership;
+use tierce_ticket::registry::Ticket;
 use tierce_ticket::report::{SiteUpdate, TicketUpdate};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -33,7 +34,7 @@ use tokio::time::Instant;
 use super::response::{
     self, RequestError, error_view, exit_code, inspect_hint, outcome_to_error, usage_error,
 };
-use super::wait::{Goal, wait_for_goal};
+use super::wait::{CommandGoal, wait_for_goal};
 use crate::capabilities;
 use crate::format::saturating_millis;
 use crate::limits::{MAX_HISTORY_RESULTS, PROGRESS_INTERVAL, TICKET_CREATION_TIMEOUT};
@@ -143,7 +144,8 @@ impl Handler for RequestContext<'_> {
             ControlOp::Dump { reason } => self.dump_flight_recorder(reason).await,
             ControlOp::Reload => self.reload_config().await,
             ControlOp::Stop { release } => self.stop_agent(release).await,
-            // `dispatch` passes no query here. The list keeps the match exhaustive.
+            // `dispatch` sends these requests to other methods. They are listed only to keep the
+            // match exhaustive.
             ControlOp::Status { .. }
             | ControlOp::Ticket { .. }
             | ControlOp::Plan { .. }
@@ -168,7 +170,7 @@ impl Handler for RequestContext<'_> {
     async fn get_ticket(&self, query: GetTicket) -> HandlerResult<TicketView> {
         let name = query.name.as_str();
         let state = self.capture_state(EligibilityScope::Ticket(parse_name(name)?)).await?;
-        match state.facts.ticket(name) {
+        match state.member_state.ticket(name) {
             Some(t) => Ok(state.ticket_view(t)),
             None => Err(ticket_not_found_error(&state, name)),
         }
@@ -179,7 +181,7 @@ impl Handler for RequestContext<'_> {
         self.wait_for_ticket_in_ledger(parse_name(name)?).await?;
         let to: Option<MemberName> = query.to.as_deref().map(parse_name).transpose()?;
         let state = self.capture_state(EligibilityScope::Ticket(parse_name(name)?)).await?;
-        match state.facts.ticket(name) {
+        match state.member_state.ticket(name) {
             Some(t) => Ok(state.plan_view(t, to.as_ref())),
             None => Err(ticket_not_found_error(&state, name)),
         }
@@ -221,8 +223,6 @@ impl Handler for RequestContext<'_> {
 }
 
 impl RequestContext<'_> {
-    // ----- queries -------------------------------------------------------------------------
-
     async fn capture_state(&self, scope: EligibilityScope) -> Result<AgentSnapshot, RequestError> {
         AgentSnapshot::capture(self.shared, scope).await.ok_or_else(response::member_stopped_error)
     }
@@ -270,8 +270,6 @@ impl RequestContext<'_> {
         tokio::task::spawn_blocking(work).await.map_err(|_| response::member_stopped_error())
     }
 
-    // ----- commands ------------------------------------------------------------------------
-
     /// Waits for the ledger's decision, and sends the client a progress message each second.
     async fn submit_command(
         &self,
@@ -301,12 +299,12 @@ impl RequestContext<'_> {
         }
     }
 
-    fn done_reply(&self, text: String, index: LogIndex, term: Option<Term>) -> CommandSuccess {
+    fn success_reply(&self, text: String, index: LogIndex, term: Option<Term>) -> CommandSuccess {
         let took_ms = saturating_millis(self.started_at.elapsed());
         CommandSuccess { text, term: term.map(|t| t.0), index: Some(index.0), took_ms }
     }
 
-    /// For commands that are complete as soon as the ledger has committed them.
+    /// Use this for commands that are complete as soon as the ledger has committed them.
     async fn submit_and_reply(
         &self,
         command: Command,
@@ -314,7 +312,7 @@ impl RequestContext<'_> {
         text: String,
     ) -> HandlerResult {
         let (index, term) = self.submit_command(command, ticket).await?;
-        Ok(self.done_reply(text, index, term))
+        Ok(self.success_reply(text, index, term))
     }
 
     async fn grant_ticket(&self, name: TicketName, to: MemberName, wait_ms: u64) -> HandlerResult {
@@ -325,20 +323,20 @@ impl RequestContext<'_> {
         let command = Command::Grant { name: name.clone(), to: to.clone() };
         let index = match self.submit_command(command, Some(name.as_str())).await {
             Ok((index, _)) => index,
-            // The site may hold the ticket already, even through this command: a retry after a
-            // leader change can run into its own result.
+            // A refusal is no error if `to` already holds the ticket. That can even be this
+            // command's own work: after a leader change it is resent, and the duplicate is refused.
             Err(refused) => match self.current_holder(&name).await {
                 Some((site, term)) if site == to => term.index(),
                 _ => return Err(refused),
             },
         };
         let mut done =
-            self.wait_for_goal(&name, Goal::Running { site: to, index }, wait_ms).await?;
+            self.wait_for_goal(&name, CommandGoal::Running { site: to, index }, wait_ms).await?;
         done.text.extend(risk.map(|risk| format!("; {risk}")));
         Ok(done)
     }
 
-    /// Refuses a site that would hold the ticket and run nothing.
+    /// Refuses a grant to a site that has no resource for the ticket, if another site has one.
     async fn ensure_site_has_resources(
         &self,
         name: &TicketName,
@@ -354,7 +352,8 @@ impl RequestContext<'_> {
                 )
             });
             let Some(reason) = read.await.flatten() else { return Ok(()) };
-            // The site may have just received its resources, and not have published them yet.
+            // Wait two ticks before refusing, because the site may have new resources that it has
+            // not published yet.
             if self.started_at.elapsed() >= 2 * TICK_INTERVAL {
                 let (message, inspect) = (
                     format!("{to} cannot run {name}: {reason}"),
@@ -374,8 +373,9 @@ impl RequestContext<'_> {
         }
     }
 
-    /// Refuses a move or a revoke that would stop the service in vain. A site's report may be older
-    /// than its repair, so this waits for the next one first.
+    /// Refuses a move or a revoke that the sites' reports show to be blocked, so that the service
+    /// is not stopped for nothing. The fault may have been repaired since the last report, so this
+    /// first waits briefly for a newer one.
     async fn check_handover(
         &self,
         name: &TicketName,
@@ -386,7 +386,7 @@ impl RequestContext<'_> {
         let mut announced = false;
         loop {
             let state = self.capture_state(EligibilityScope::None).await?;
-            let ticket = state.facts.ticket(name.as_str());
+            let ticket = state.member_state.ticket(name.as_str());
             if let Some(Ownership::Held { site, handover: Some(_), .. }) =
                 ticket.map(|t| &t.ownership)
                 && to == Some(site)
@@ -404,7 +404,8 @@ impl RequestContext<'_> {
                 .into());
             }
             let mut obstacle = ticket.and_then(|t| state.handover_obstacle(t, to));
-            // This site's published report may not show a maintenance that has just started.
+            // Also ask the local cluster directly, because this site's published report may not
+            // show a maintenance that has just started.
             if obstacle.is_none()
                 && to != Some(&self.shared.member_name)
                 && self.shared.runner.backend().has_running_unmanaged_resource(name.as_str()).await
@@ -461,9 +462,11 @@ impl RequestContext<'_> {
         let command = Command::Move { name: name.clone(), to: to.clone(), note };
         let from = self.current_holder(&name).await;
         let (index, _) = self.submit_command(command, Some(name.as_str())).await?;
-        let done =
-            self.wait_for_goal(&name, Goal::Running { site: to.clone(), index }, wait_ms).await?;
-        // Stored in the ledger, the duration survives a restart, and every site can plan with it.
+        let done = self
+            .wait_for_goal(&name, CommandGoal::Running { site: to.clone(), index }, wait_ms)
+            .await?;
+        // Record the move's duration in the ledger, so that it survives restarts and every site can
+        // use it to predict the next move.
         if let Some((from, _)) = from {
             let moved =
                 TicketUpdate::Moved { to, took_ms: saturating_millis(move_started_at.elapsed()) };
@@ -482,10 +485,15 @@ impl RequestContext<'_> {
     ) -> HandlerResult {
         let term = self.current_holder(&name).await.map(|(_, term)| term);
         let (index, _) = self.submit_command(command, Some(name.as_str())).await?;
-        self.wait_for_goal(&name, Goal::Released { term, index }, wait_ms).await
+        self.wait_for_goal(&name, CommandGoal::Released { term, index }, wait_ms).await
     }
 
-    async fn wait_for_goal(&self, name: &TicketName, goal: Goal, wait_ms: u64) -> HandlerResult {
+    async fn wait_for_goal(
+        &self,
+        name: &TicketName,
+        goal: CommandGoal,
+        wait_ms: u64,
+    ) -> HandlerResult {
         wait_for_goal(self.shared, name, goal, self.started_at, wait_ms, &self.progress).await
     }
 
@@ -516,14 +524,14 @@ impl RequestContext<'_> {
         self.submit_and_reply(command, None, text).await
     }
 
-    /// Ends a hold, and clears the failed starts of all sites.
+    /// Ends a hold on the ticket, and clears its records of failed starts and of diverged data.
     async fn resume_ticket(&self, name: TicketName) -> HandlerResult {
         let state = self.capture_state(EligibilityScope::None).await?;
-        let Some(t) = state.facts.ticket(name.as_str()) else {
+        let Some(t) = state.member_state.ticket(name.as_str()) else {
             return Err(ticket_not_found_error(&state, name.as_str()));
         };
         let mut steps = Vec::new();
-        for site in &state.facts.voting_sites() {
+        for site in &state.member_state.voting_sites() {
             if t.start_report(site).is_some_and(|report| report.result.is_err()) {
                 let command = Command::record_ticket(&name, site, TicketUpdate::Start(None));
                 steps.push((command, format!("{site} may start {name} again")));
@@ -544,7 +552,7 @@ impl RequestContext<'_> {
             (index, _) = self.submit_command(command, Some(name.as_str())).await?;
             messages.push(text);
         }
-        Ok(self.done_reply(messages.join("; "), index, None))
+        Ok(self.success_reply(messages.join("; "), index, None))
     }
 
     async fn set_ticket(&self, name: TicketName, view: &PolicyView) -> HandlerResult {
@@ -686,10 +694,11 @@ impl RequestContext<'_> {
                 ),
             )));
         }
-        Ok(self.done_reply(format!("{member} is admitted and votes"), index, None))
+        Ok(self.success_reply(format!("{member} is admitted and votes"), index, None))
     }
 
-    /// Returns false if the member gives no promise within two lease periods.
+    /// Waits until `member` answers this site's lease renewals with a promise. Returns false if it
+    /// has not done so within two promise durations.
     async fn wait_for_vote(&self, member: &MemberName) -> Result<bool, RequestError> {
         let timing = self.shared.config().timing();
         let deadline = Instant::now() + timing.promise * 2;
@@ -726,9 +735,9 @@ fn busy_error() -> RequestError {
 }
 
 fn ticket_not_found_error(state: &AgentSnapshot, name: &str) -> RequestError {
-    let (quorate, known) = (state.facts.is_quorate(), state.facts.registry.is_some());
+    let (quorate, known) = (state.member_state.is_quorate(), state.member_state.registry.is_some());
     if !quorate && !known {
-        let reason = state.facts.no_quorum_reason();
+        let reason = state.member_state.no_quorum_reason();
         let safer = remedy!("ask a member that reaches a majority");
         return RequestError::from(error_view(
             exit_code::NO_QUORUM,

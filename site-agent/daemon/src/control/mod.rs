@@ -15,21 +15,21 @@ use std::sync::Arc;
 
 use tierce_api::control::{API_VERSION, ControlOp, ErrorView, Reply, Request};
 use tierce_remedy::remedy;
-use tierce_rpc::{Connection, FrameError, Limits, Server};
+use tierce_rpc::{Connection, FrameError, Server, ServerLimits};
 
 use self::response::{RequestError, exit_code};
 use crate::limits::{MAX_CLIENTS, MAX_REQUEST_BYTES, REPLY_WRITE_TIMEOUT, REQUEST_READ_TIMEOUT};
 use crate::shared::AgentContext;
 
-pub(crate) const SOCKET_LIMITS: Limits = Limits {
+pub(crate) const SOCKET_LIMITS: ServerLimits = ServerLimits {
     max_connections: MAX_CLIENTS,
     max_request_bytes: MAX_REQUEST_BYTES,
     request_timeout: REQUEST_READ_TIMEOUT,
     reply_timeout: REPLY_WRITE_TIMEOUT,
 };
 
-/// Binds the socket. The caller holds the lock on the data directory, so a socket that is there
-/// belongs to a process that is gone.
+/// Binds the control socket, replacing any existing socket file. The caller holds the lock on the
+/// data directory, so such a file can only be left over from a dead agent.
 pub(crate) fn bind(path: &Path) -> std::io::Result<Server> {
     let busy = response::error_view(
         exit_code::RETRY,
@@ -61,7 +61,8 @@ pub(crate) async fn refuse_all_requests(server: Server, refusal: ErrorView) {
     server.serve(handler).await;
 }
 
-/// Answers one request. If the client hangs up, the wait ends, but a decision stays in force.
+/// Answers one request. If the client disconnects, the handler is cancelled, but a command that the
+/// ledger has already accepted stays in force.
 async fn handle_connection(mut connection: Connection, shared: Arc<AgentContext>) {
     let Some(request) = receive_request(&mut connection).await else { return };
     let _ = connection

@@ -47,8 +47,8 @@ pub(crate) async fn serve(
     server.serve(|connection| handle_connection(connection, site.clone())).await;
 }
 
-/// Validates the file and applies it to the backend. The caller must adopt the returned
-/// configuration.
+/// Validates the configuration at `path` and applies it to the backend. The caller must then use
+/// the returned configuration.
 pub(crate) async fn reload_standby(
     backend: &dyn SiteBackend,
     old: &Config,
@@ -74,7 +74,7 @@ async fn handle_connection(
         (ControlOp::Reload, Some(config_path)) => {
             connection.send(site.reload_config(config_path).await).await
         }
-        // Each node manages its own copy.
+        // A rejoin is not forwarded, because each node manages its own copy.
         (ControlOp::Rejoin { name, how: method }, Some(_)) => {
             let handler = |progress| async move {
                 response::into_reply(
@@ -114,7 +114,8 @@ impl RelayServer {
         Reply::Done(CommandSuccess { text: text.to_owned(), term: None, index: None, took_ms })
     }
 
-    /// Tries the last active node before all others, because each standby node logs a refusal.
+    /// Tries the last active node alone before trying all nodes, because every standby node logs
+    /// the connection that it refuses.
     async fn connect_to_active_agent(
         &self,
         addresses: &[String],
@@ -144,7 +145,7 @@ impl RelayServer {
                 next,
             )))
         };
-        // These requests refer to this machine's process and configuration.
+        // These requests are not forwarded, because the operator means this machine's agent.
         if matches!(request, ControlOp::Reload | ControlOp::Stop { .. }) {
             return refuse(
                 format!("the agent of this node stands by: another node acts for {site}"),
@@ -170,7 +171,7 @@ impl RelayServer {
                     Ok(relay) => match relay_exchange(relay, request, client).await {
                         Ok(()) => return None,
                         Err(e) if is_read_only => e.to_string(),
-                        // A command is never sent twice.
+                        // Only queries are retried. A command may already have been executed.
                         Err(e) => {
                             return refuse(
                                 format!("the agent that acts for {site} stopped answering: {e}"),
@@ -192,8 +193,8 @@ impl RelayServer {
     }
 }
 
-/// Sends the request and forwards the replies up to the final one. They pass unchanged, because
-/// they may come from a newer release.
+/// Sends the request, and forwards the replies up to the final one. The replies are not re-encoded,
+/// because a newer release may send fields that this one does not know.
 async fn relay_exchange(
     mut relay: RelayConnection,
     request: &ControlOp,

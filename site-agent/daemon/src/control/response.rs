@@ -1,4 +1,5 @@
-//! Turns the protocol's refusals into errors for clients, with four parts and an exit code.
+//! Builds the errors that clients receive. Each has an exit code, a cause, an effect, a place to
+//! inspect and a next step.
 
 use tierce_api::control::{ErrorView, Reply};
 use tierce_remedy::{Remedy, Tierce, remedy};
@@ -18,7 +19,7 @@ pub(crate) mod exit_code {
     pub(crate) const TIMEOUT: u8 = 124;
 }
 
-/// Boxed, because the view is large and errors are rare.
+/// The `ErrorView` is boxed to keep the handlers' results small.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RequestError(pub(crate) Box<ErrorView>);
 

@@ -25,7 +25,7 @@ use crate::snapshot::TicketSnapshot;
 
 /// The state that completes a client's command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Goal {
+pub(super) enum CommandGoal {
     /// The ticket runs at `site`, under a term decided at or after `index`.
     Running {
         site: MemberName,
@@ -60,7 +60,7 @@ enum GoalStatus {
 pub(super) async fn wait_for_goal(
     shared: &AgentContext,
     name: &TicketName,
-    goal: Goal,
+    goal: CommandGoal,
     started_at: Instant,
     wait_ms: u64,
     progress: &mpsc::Sender<Reply>,
@@ -84,7 +84,8 @@ pub(super) async fn wait_for_goal(
         if matches!(status, GoalStatus::Reached { .. })
             && let Some(reason) = unreachable_reason(shared, &facts, &goal).await
         {
-            // After this time the site has handed the ticket over, if another site can serve.
+            // A site hands an unreachable service over after `REACHABILITY_TIMEOUT`, if another
+            // site can take it. If that has not happened a little later, the ticket stays, so fail.
             if unreachable_since.get_or_insert_with(Instant::now).elapsed()
                 >= REACHABILITY_TIMEOUT + 3 * TICK_INTERVAL
             {
@@ -112,7 +113,9 @@ pub(super) async fn wait_for_goal(
         let pending_reason = match status {
             GoalStatus::Reached { text, term } => {
                 let index = Some(match &goal {
-                    Goal::Running { index, .. } | Goal::Released { index, .. } => index.0,
+                    CommandGoal::Running { index, .. } | CommandGoal::Released { index, .. } => {
+                        index.0
+                    }
                 });
                 let took_ms = saturating_millis(started_at.elapsed());
                 return Ok(CommandSuccess {
@@ -162,15 +165,20 @@ fn remedy_for_exit_code(code: u8, name: &TicketName) -> Remedy {
     }
 }
 
-fn target_start_report(shared: &AgentContext, ticket: &Ticket, goal: &Goal) -> Option<StartReport> {
-    let Goal::Running { site: to, .. } = goal else { return None };
+fn target_start_report(
+    shared: &AgentContext,
+    ticket: &Ticket,
+    goal: &CommandGoal,
+) -> Option<StartReport> {
+    let CommandGoal::Running { site: to, .. } = goal else { return None };
     if *to == shared.member_name {
         return shared.state().start_reports.get(&ticket.id).cloned();
     }
     ticket.start_report(to)
 }
 
-/// Returns `None` during a forced revoke, which ends the grant despite the failed stop.
+/// Describes a failed stop that blocks the ticket's handover. Returns `None` during a forced
+/// revoke, which ends the grant despite the failed stop.
 fn failed_stop_reason(ticket: &Ticket) -> Option<String> {
     let Ownership::Held { site, term, handover: Some(_), forced_revoke: false, .. } =
         &ticket.ownership
@@ -183,19 +191,22 @@ fn failed_stop_reason(ticket: &Ticket) -> Option<String> {
     Some(format!("{} does not stop at {site}: {}", ticket.name, fault.reason))
 }
 
-/// Returns ": " and the holder's report, or an empty string.
+/// Returns ": " followed by the stop progress that `site` has reported, or an empty string.
 fn stop_progress_suffix(ticket: &Ticket, site: &MemberName) -> String {
     let fault = ticket.reported_fault(site).filter(|fault| fault.cause == Cause::NotRunning);
     fault.map(|fault| format!(": {}", fault.reason)).unwrap_or_default()
 }
 
-/// Considers only faults of the current term at the goal's site.
+/// Describes why clients cannot reach the service at the goal's site. Faults from earlier terms are
+/// ignored.
 async fn unreachable_reason(
     shared: &AgentContext,
     facts: &TicketSnapshot,
-    goal: &Goal,
+    goal: &CommandGoal,
 ) -> Option<String> {
-    let (Goal::Running { site: to, .. }, Some(ticket)) = (goal, &facts.ticket) else { return None };
+    let (CommandGoal::Running { site: to, .. }, Some(ticket)) = (goal, &facts.ticket) else {
+        return None;
+    };
     let is_local = *to == shared.member_name;
     let fault = if is_local {
         shared.local_fault(ticket.name.as_str()).await
@@ -209,7 +220,7 @@ async fn unreachable_reason(
 
 fn evaluate_goal(
     facts: &TicketSnapshot,
-    goal: &Goal,
+    goal: &CommandGoal,
     name: &TicketName,
     start_report: Option<&StartReport>,
 ) -> GoalStatus {
@@ -227,10 +238,10 @@ fn evaluate_goal(
         );
     };
     match goal {
-        Goal::Running { site: to, index } => {
+        CommandGoal::Running { site: to, index } => {
             evaluate_running_goal(ticket, to, *index, facts, start_report)
         }
-        Goal::Released { term, .. } => evaluate_released_goal(ticket, *term),
+        CommandGoal::Released { term, .. } => evaluate_released_goal(ticket, *term),
     }
 }
 
@@ -354,13 +365,13 @@ mod tests {
 
     use super::*;
 
-    const NOBODY: &str = "nobody";
+    const NO_SUCCESSOR: &str = "nobody";
 
     fn site_name(s: &str) -> MemberName {
         s.parse().unwrap()
     }
 
-    fn ticket_facts(holding: Ownership, last_term: u64) -> TicketSnapshot {
+    fn ticket_snapshot(holding: Ownership, last_term: u64) -> TicketSnapshot {
         let policy = Policy {
             mode: FailoverMode::Manual,
             regrant: RegrantCondition::Lapse,
@@ -388,8 +399,10 @@ mod tests {
     }
 
     fn held_ticket(by: &str, term: u64, handover: Option<&str>) -> TicketSnapshot {
-        let handover = handover
-            .map(|to| Handover { to: (to != NOBODY).then(|| site_name(to)), note: String::new() });
+        let handover = handover.map(|to| Handover {
+            to: (to != NO_SUCCESSOR).then(|| site_name(to)),
+            note: String::new(),
+        });
         let holding = Ownership::Held {
             session: SessionId(1),
             site: site_name(by),
@@ -398,11 +411,11 @@ mod tests {
             handover,
             forced_revoke: false,
         };
-        ticket_facts(holding, term)
+        ticket_snapshot(holding, term)
     }
 
     fn free_ticket(wanted: bool, last_term: u64) -> TicketSnapshot {
-        ticket_facts(
+        ticket_snapshot(
             Ownership::Free {
                 reason: FreeReason::Released { by: site_name("paris") },
                 needs_holder: wanted,
@@ -414,7 +427,7 @@ mod tests {
 
     fn evaluate_web_ticket(
         facts: &TicketSnapshot,
-        goal: &Goal,
+        goal: &CommandGoal,
         start_report: Option<&StartReport>,
     ) -> GoalStatus {
         evaluate_goal(facts, goal, &"web".parse().unwrap(), start_report)
@@ -422,7 +435,7 @@ mod tests {
 
     #[test]
     fn move_completes_only_after_successor_reports_start() {
-        let goal = Goal::Running { site: site_name("rome"), index: LogIndex(10) };
+        let goal = CommandGoal::Running { site: site_name("rome"), index: LogIndex(10) };
         let is_pending = |s: GoalStatus| matches!(s, GoalStatus::Pending(_));
         assert!(is_pending(evaluate_web_ticket(
             &held_ticket("paris", 5, Some("rome")),
@@ -446,10 +459,10 @@ mod tests {
 
     #[test]
     fn redirected_or_cancelled_move_fails() {
-        let goal = Goal::Running { site: site_name("rome"), index: LogIndex(10) };
+        let goal = CommandGoal::Running { site: site_name("rome"), index: LogIndex(10) };
         for facts in [
             held_ticket("paris", 5, None),
-            held_ticket("paris", 5, Some(NOBODY)),
+            held_ticket("paris", 5, Some(NO_SUCCESSOR)),
             held_ticket("oslo", 12, None),
             free_ticket(false, 12),
         ] {
@@ -463,9 +476,9 @@ mod tests {
 
     #[test]
     fn revoke_completes_when_revoked_term_has_ended() {
-        let goal = Goal::Released { term: Some(Term(5)), index: LogIndex(10) };
+        let goal = CommandGoal::Released { term: Some(Term(5)), index: LogIndex(10) };
         assert!(matches!(
-            evaluate_web_ticket(&held_ticket("paris", 5, Some(NOBODY)), &goal, None),
+            evaluate_web_ticket(&held_ticket("paris", 5, Some(NO_SUCCESSOR)), &goal, None),
             GoalStatus::Pending(_)
         ));
         assert!(matches!(
@@ -484,7 +497,7 @@ mod tests {
 
     #[test]
     fn goal_stays_pending_without_quorum() {
-        let goal = Goal::Released { term: Some(Term(5)), index: LogIndex(10) };
+        let goal = CommandGoal::Released { term: Some(Term(5)), index: LogIndex(10) };
         let facts = TicketSnapshot { is_quorate: false, ..free_ticket(false, 5) };
         assert!(matches!(evaluate_web_ticket(&facts, &goal, None), GoalStatus::Pending(_)));
     }

@@ -35,10 +35,11 @@ pub(crate) struct DataDriver {
     /// Not serialized: addresses may contain passwords, and a resource agent does not need them.
     #[serde(skip)]
     copy_addresses: BTreeMap<String, String>,
-    /// Lets the guard of a node find a store that has no cgroup.
+    /// Marks the driver's processes, so that a node's guard can find a store that has no cgroup.
     #[serde(skip)]
     tag: Option<Tag>,
-    /// For starting the server in its cgroup. A resource agent never starts it.
+    /// Needed to start the server in its cgroup. Not serialized, because the `primary` resource
+    /// agent never starts the server.
     #[serde(skip)]
     executor_settings: Option<Box<Settings>>,
     pub(super) registry_key: Option<RegistryKey>,
@@ -75,7 +76,7 @@ impl DataDriver {
         }
     }
 
-    /// For a trial, whose server must stay out of the store's cgroup.
+    /// Use this for a trial, whose server must stay out of the real store's cgroup.
     pub(crate) fn without_containment(self) -> Self {
         Self { registry_key: None, ..self }
     }
@@ -101,7 +102,7 @@ impl DataDriver {
         self.run_action("snapshot", vec![dir.display().to_string()], None, time_limit).await
     }
 
-    /// Makes this copy the leader of the store's own cluster, as a standby.
+    /// For a store that elects its own leader: makes this copy the leader, without promoting it.
     pub(crate) async fn elect_as_leader(&self, time_limit: Duration) -> Result<(), DriverError> {
         self.run_action("elect", Vec::new(), None, time_limit).await.map(drop)
     }
@@ -161,7 +162,8 @@ impl DataDriver {
         self.run_action(action, arguments, address.transpose()?, time_limit).await
     }
 
-    /// Returns the admission only if the action runs in the server's cgroup.
+    /// Chooses the cgroup in which `command` runs. Actions that may start the server run in the
+    /// server's cgroup, and only they return a placement.
     async fn assign_cgroup(
         &self,
         action: &str,
@@ -169,11 +171,12 @@ impl DataDriver {
         env: &mut BTreeMap<String, String>,
     ) -> Option<CgroupPlacement> {
         let replica = self.replica()?;
-        let mut admission = None;
+        let mut placement = None;
         if matches!(action, "start" | "rewind" | "seed") {
             let executor = Executor::new(self.executor_settings.as_deref()?.clone()).ok()?;
-            admission = Some(executor.confine_replica(&replica, command).await?);
-            // A search for the ticket's processes must not find a follower.
+            placement = Some(executor.confine_replica(&replica, command).await?);
+            // Hide the server from searches for the ticket's processes, because a standby must keep
+            // running without the ticket.
             env.insert(HANDLER_ENV_VAR.to_owned(), "1".to_owned());
         } else if action == "promote" || replica.is_muted() {
             CgroupPlacement::without_scope(&replica.create_control_cgroup().ok()?)
@@ -184,7 +187,7 @@ impl DataDriver {
         if let Some(cgroup) = armed.or_else(|| replica.cgroup().ok()) {
             env.insert("TIERCE_CGROUP".to_owned(), cgroup.path().display().to_string());
         }
-        admission
+        placement
     }
 
     async fn run_action(
@@ -199,8 +202,8 @@ impl DataDriver {
         env.extend(address.map(|address| ("TIERCE_ADDRESS".to_owned(), address.clone())));
         let arguments = [&self.argv[1..], &[action.to_owned()], &arguments].concat();
         let mut command = Command::new(&self.argv[0]);
-        let admission = self.assign_cgroup(action, &mut command, &mut env).await;
-        if let Some(tag) = self.tag.filter(|_| admission.is_none()) {
+        let placement = self.assign_cgroup(action, &mut command, &mut env).await;
+        if let Some(tag) = self.tag.filter(|_| placement.is_none()) {
             tag.apply_to_command(&mut command);
         }
         let execution = handler::run_program(command, &arguments, &env);
@@ -211,7 +214,8 @@ impl DataDriver {
     }
 }
 
-/// The ledger lets this site promote its copy. The copy's task waits until this is dropped.
+/// Shows that the ledger has allowed this copy's promotion. The copy's task pauses until the permit
+/// is dropped, so that it does not interfere with the promotion.
 #[derive(Debug)]
 pub(crate) struct PromotionPermit {
     pub(crate) timeline: u32,
@@ -222,7 +226,7 @@ pub(crate) struct PromotionPermit {
 
 #[derive(Debug)]
 pub(crate) enum CopyRequest {
-    /// Commits the fork in the ledger. The requester then promotes the store.
+    /// Records the new timeline in the ledger. The requester then promotes the store.
     Promote(oneshot::Sender<Result<PromotionPermit, CopyError>>),
     /// Observes the store at once, because it was demoted.
     Observe,
@@ -258,7 +262,8 @@ impl CopyTasks {
         let _ = self.request_sender(ticket).map(|queue| queue.try_send(CopyRequest::Observe));
     }
 
-    /// Waits for the response, and first for the task if it has not started yet.
+    /// Sends a request to the ticket's copy task and waits for the response. If there is no such
+    /// task, waits without a time limit for one to start.
     pub(crate) async fn send_request<T>(
         &self,
         ticket: &str,

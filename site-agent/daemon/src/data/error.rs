@@ -1,4 +1,4 @@
-//! The errors of a copy of a ticket's data.
+//! The errors of data drivers and of copy tasks.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use tierce_remedy::Verb;
 use tierce_ticket::data::CopyRole;
 use tierce_ticket::ids::CopyName;
 
-use super::primary::request::AgentError;
+use super::primary::request::AgentCallError;
 use crate::handler::ProgramError;
 
 #[derive(Debug, thiserror::Error)]
@@ -32,7 +32,7 @@ pub(crate) enum CopyError {
     #[error(transparent)]
     Driver(#[from] DriverError),
     #[error(transparent)]
-    LocalAgent(#[from] AgentError),
+    LocalAgent(#[from] AgentCallError),
     #[error("the site's agent does not answer: {0}")]
     SiteUnreachable(Box<dyn std::error::Error + Send + Sync>),
     /// Holds the ledger's reason for a refusal or an unknown outcome.

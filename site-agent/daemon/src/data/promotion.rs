@@ -1,4 +1,5 @@
-//! Promotes and demotes any kind of store under the kernel's lease (C3, C4, C7).
+//! Promotes and demotes a data store. While the store is the primary, an *egress rule* in the
+//! kernel blocks its outgoing packets as soon as the lease ends (C3, C4, C7).
 
 use std::future::pending;
 use std::time::Duration;
@@ -16,7 +17,8 @@ use tokio::time::sleep;
 use super::DriverError;
 use super::driver::DataDriver;
 
-/// A store's place in the registry of the agent or node that holds its lease.
+/// Locates a store's entry in the containment registry. `owner` is the agent or node that publishes
+/// the store's lease there.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct RegistryKey {
     pub(super) owner: String,
@@ -28,7 +30,8 @@ impl RegistryKey {
         Replica::for_ticket_store(Registry::new(&self.owner), &self.ticket)
     }
 
-    /// Returns `InvalidDuration::MAX_DURATION` if there is no lease.
+    /// Returns the time until the deadline that `instant` selects from the lease, or
+    /// `Duration::MAX` if there is no lease.
     fn time_until(&self, instant: fn(Lease) -> Duration) -> Duration {
         let lease = Registry::new(&self.owner).ticket_dir(&self.ticket).read_lease();
         lease.map_or(Duration::MAX, |lease| instant(lease).saturating_sub(boottime()))
@@ -45,12 +48,13 @@ impl RegistryKey {
 }
 
 impl DataDriver {
-    /// Returns `None` for a trial, or without root privileges.
+    /// Returns the store's containment handle, or `None` for a trial or without root privileges.
     pub(crate) fn replica(&self) -> Option<Replica> {
         self.registry_key.as_ref().map(RegistryKey::replica)
     }
 
-    /// Arms the egress rule, and promotes the store.
+    /// Promotes the store. The egress rule is armed first, so that the lease binds the primary from
+    /// its first write.
     pub(crate) async fn promote(
         &self,
         timeline: u32,
@@ -60,13 +64,15 @@ impl DataDriver {
         self.run_step(&CopyStep::Promote(timeline), timeout).await.map(drop)
     }
 
-    /// Arms the rule for a primary that somebody else has restarted or promoted.
+    /// Arms the egress rule again if it may not cover the server, as after a restart or promotion
+    /// outside Tierce.
     pub(crate) async fn rearm_egress_rule(&self, timeout: Duration) {
         let is_armed =
             self.replica().and_then(|replica| replica.load_member()).is_some_and(|member| {
                 match member.cgroup {
                     Some(cgroup) => cgroup.is_populated().unwrap_or(true),
-                    // Nothing shows whether the server has new listeners.
+                    // Without a cgroup, the rule is attached to individual sockets. The server may
+                    // have opened new ones, so always arm again where rules are supported.
                     None => !supports_egress_rules(),
                 }
             });
@@ -94,15 +100,18 @@ impl DataDriver {
             );
         }
         if needs_socket_rule && arm_socket_rules(replica.clone(), pids).await {
-            // A connection accepted just before the rule was armed may belong to a new process.
+            // Arm a second time, because a connection that was accepted just before the first pass
+            // may belong to a new process.
             arm_socket_rules(replica, self.server_pids(timeout).await).await;
         }
         Ok(())
     }
 
-    /// Demotes the store and disarms the egress rule. The driver gets `timeout` while the lease is
-    /// renewed, and otherwise the rest of the stop `budget`. `Ok` proves that the store accepts no
-    /// writes.
+    /// Demotes the store and disarms the egress rule. `Ok` proves that the store accepts no writes.
+    ///
+    /// The driver normally gets `timeout`. Once the lease is running out, it gets the time until
+    /// the egress cutoff, but at least a quarter of `budget` and at most `timeout`. If the lease is
+    /// running out or over, and the driver fails or is late, the server's cgroup is killed.
     pub(crate) async fn demote(
         &self,
         timeout: Duration,
@@ -123,7 +132,9 @@ impl DataDriver {
         } else {
             tokio::select! {
                 result = self.run_demote(timeout) => result?,
-                () = key.wait_until_stop_due() => self.demote_or_kill(&replica, remaining_budget()).await?,
+                () = key.wait_until_stop_due() => {
+                    self.demote_or_kill(&replica, remaining_budget()).await?;
+                }
             }
             let (replica, drain_timeout) =
                 (replica.clone(), until_stop().min(CONNECTION_DRAIN_TIMEOUT));
@@ -132,7 +143,9 @@ impl DataDriver {
         Ok(replica.lift_enforcement()?)
     }
 
-    /// The driver must also confirm a kill, because another server may run outside the cgroup.
+    /// Demotes the store, and kills its cgroup if the driver fails or has used 7/8 of `timeout`.
+    /// After a kill the demotion runs again, because another server may be running outside the
+    /// cgroup.
     async fn demote_or_kill(
         &self,
         replica: &Replica,
@@ -165,7 +178,8 @@ fn supports_egress_rules() -> bool {
     find_cgroup_root().is_ok() && !lacks_bpf()
 }
 
-/// Returns true if a new socket was found. The copy's task reports failures.
+/// Returns true if a socket without a rule was found. An error is only logged, because the copy's
+/// task reports an unprotected primary.
 async fn arm_socket_rules(replica: Replica, pids: Vec<i32>) -> bool {
     let result = spawn_blocking(move || replica.enforce_lease_on_sockets(&pids)).await;
     if let Ok(Err(error)) = &result {
@@ -174,8 +188,8 @@ async fn arm_socket_rules(replica: Replica, pids: Vec<i32>) -> bool {
     matches!(result, Ok(Ok(true)))
 }
 
-/// Returns true if it killed the store's cgroup. A server in a service's cgroup is spared, because
-/// it may have a supervisor.
+/// Returns true if the store's own cgroup was killed. A server in another cgroup, such as that of a
+/// systemd service, is not killed, because it may have a supervisor there.
 fn kill_primary(replica: &Replica) -> bool {
     let armed = replica.load_member().and_then(|member| member.cgroup);
     let store_cgroup =
@@ -191,16 +205,18 @@ fn kill_primary(replica: &Replica) -> bool {
     )
 }
 
-/// The promotion of a frozen or dead agent must not overtake a demotion.
+/// Kills `promote` actions that a frozen or dead agent has left running. They could otherwise
+/// finish after the demotion.
 fn kill_running_promotions(replica: &Replica) {
     let Ok(Ok(pids)) = replica.control_cgroup().map(|cgroup| cgroup.list_pids()) else { return };
     for pid in pids {
-        // The cgroup also has other actions, and any daemon that a promotion has left.
+        // Check the command line, because the cgroup also holds other driver actions, and any
+        // daemon that a promotion has started.
         let arguments = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let is_promotion =
             arguments.split(|byte| *byte == 0).any(|argument| argument == b"promote");
         if is_promotion && let Ok(group) = getpgid(Some(Pid::from_raw(pid))) {
-            let _ = killpg(group, Signal::SIGKILL); // it may have ended
+            let _ = killpg(group, Signal::SIGKILL); // the group may have exited
         }
     }
 }

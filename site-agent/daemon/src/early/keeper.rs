@@ -1,7 +1,9 @@
-//! The keeper: it makes sure that an agent renews the lease from the initramfs until power-off.
+//! The keeper process, which keeps an agent running from the initramfs until power-off, so that the
+//! root ticket's lease is always renewed.
 //!
-//! It lives on a tmpfs in its own mount namespace. So it outlasts the initramfs, and never keeps
-//! the real root busy. systemd does not kill a process whose name begins with `@`.
+//! The keeper runs from a tmpfs in its own mount namespace, so it outlasts the initramfs and never
+//! keeps the real root file system busy. Its processes have names that begin with `@`, because
+//! systemd spares those when it switches root or shuts down.
 
 use std::fs;
 use std::io;
@@ -14,30 +16,30 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, chdir, chroot, setsid};
-use tierce_config::{Config, IN_USE_FILE_NAME, INITRAMFS_DATA_DIR};
+use tierce_config::{Config, IN_USE_CONFIG_FILE_NAME, INITRAMFS_DATA_DIR};
 
 use super::{
-    EarlyError, KEEPER_FILE_LIST, POLL_INTERVAL, StateFile, boot_identity, is_root_mount_allowed,
-    local_config_path,
+    EarlyStartError, KEEPER_FILE_LIST, POLL_INTERVAL, StateFile, boot_identity,
+    is_root_mount_allowed, local_config_path,
 };
 
 pub(super) const EARLY_AGENT_PROCESS_NAME: &str = "@tierce-agent";
 const MIN_RESTART_INTERVAL: Duration = Duration::from_secs(1);
-/// The request to init is repeated, because an initramfs may ignore it.
+/// The reboot request to PID 1 is repeated, because the init of an initramfs may ignore it.
 const REBOOT_REQUEST_INTERVAL: Duration = Duration::from_secs(10);
-/// A reboot that takes longer becomes a reset.
+/// If a clean reboot takes longer than this, the keeper resets the machine.
 const REBOOT_TIMEOUT: Duration = Duration::from_mins(5);
 /// The log is on tmpfs, so it is truncated at this size.
 const MAX_LOG_BYTES: u64 = 1 << 20;
 
 /// Runs until power-off, and returns only with an error.
-pub(crate) fn run_keeper() -> Result<(), EarlyError> {
-    let _lock = StateFile::KeeperLock.try_lock().ok_or(EarlyError::KeeperAlreadyRunning)?;
+pub(crate) fn run_keeper() -> Result<(), EarlyStartError> {
+    let _lock = StateFile::KeeperLock.try_lock().ok_or(EarlyStartError::KeeperAlreadyRunning)?;
     leave_initramfs()
-        .map_err(|e| EarlyError::Io("cannot set up the keeper's root directory", e))?;
+        .map_err(|e| EarlyStartError::Io("cannot set up the keeper's root directory", e))?;
     let config = Config::load(&local_config_path()).map_err(Box::new)?;
     let mut guard =
-        start_guard(&config).map_err(|e| EarlyError::Io("the guard did not start", e))?;
+        start_guard(&config).map_err(|e| EarlyStartError::Io("the guard did not start", e))?;
     let (mut agent, mut reboot) = (EarlyAgent::default(), PendingReboot::default());
     while matches!(guard.try_wait(), Ok(None)) {
         if StateFile::SuccessorLock.try_lock().is_some() {
@@ -53,13 +55,15 @@ pub(crate) fn run_keeper() -> Result<(), EarlyError> {
         }
         std::thread::sleep(POLL_INTERVAL * 2);
     }
-    // A new guard would feed the watchdog without knowing the deadline.
+    // The guard has exited. It is not restarted, because a new guard would feed the watchdog
+    // without knowing the lease deadline.
     agent.kill();
     if is_root_mount_allowed() {
-        // Without sysrq, the watchdog fires. reboot(2) may stop the watchdog and then hang.
+        // Reset through sysrq; if that is unavailable, the watchdog fires. reboot(2) is avoided,
+        // because it may stop the watchdog and then hang.
         let _ = fs::write("/proc/sysrq-trigger", "b");
     }
-    Err(EarlyError::GuardExited)
+    Err(EarlyStartError::GuardExited)
 }
 
 fn leave_initramfs() -> io::Result<()> {
@@ -89,7 +93,8 @@ fn leave_initramfs() -> io::Result<()> {
         fs::create_dir_all(in_new_root(dir))?;
         mount(Some(dir), &in_new_root(dir), NONE, MsFlags::MS_BIND, NONE)?;
     }
-    // Deleting the initramfs detaches the mounts on its directories, in every namespace.
+    // Move the tmpfs to `/`. Its mount point is a directory of the initramfs, and deleting that
+    // directory later would detach the mount in every namespace.
     chdir(root)?;
     mount(Some("."), "/", NONE, MsFlags::MS_MOVE, NONE)?;
     Ok(chroot(".")?)
@@ -102,7 +107,8 @@ fn logged_command(program: &str, name: &str) -> io::Result<Command> {
     Ok(command)
 }
 
-/// `tierce-agent` under another process name, with its output in the log.
+/// Builds a command that runs `tierce-agent` under the process name `name`, with its output in the
+/// keeper's log.
 pub(super) fn agent_command(name: &str) -> io::Result<Command> {
     logged_command("/usr/bin/tierce-agent", name)
 }
@@ -154,7 +160,8 @@ impl EarlyAgent {
         }
     }
 
-    /// The next agent takes over the session, with the ticket and its term.
+    /// Kills the early agent, so that it releases nothing. The next agent takes over its session,
+    /// with the ticket and its term.
     fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             let _ = process.kill();
@@ -164,14 +171,15 @@ impl EarlyAgent {
     }
 }
 
-/// A mistake in the file must not cost the lease, so the last settings in use replace a bad file.
+/// Returns the local agent.toml if it is valid and matches this boot. Otherwise returns the saved
+/// copy of the last configuration in use, so that a bad edit does not cost the lease.
 fn select_config_path() -> PathBuf {
     let configured =
         Config::load(&local_config_path()).ok().and_then(|config| boot_identity(&config));
     if configured == Some(StateFile::BootIdentity.read()) {
         local_config_path()
     } else {
-        Path::new(INITRAMFS_DATA_DIR).join(IN_USE_FILE_NAME)
+        Path::new(INITRAMFS_DATA_DIR).join(IN_USE_CONFIG_FILE_NAME)
     }
 }
 
@@ -184,12 +192,12 @@ struct PendingReboot {
 impl PendingReboot {
     fn request_or_escalate(&mut self, guard: &mut Child) {
         if self.started_at.get_or_insert_with(Instant::now).elapsed() >= REBOOT_TIMEOUT {
-            let _ = guard.kill(); // a reset follows
+            let _ = guard.kill(); // `run_keeper` resets the machine when the guard exits
         }
         if self.last_requested_at.is_none_or(|at| at.elapsed() >= REBOOT_REQUEST_INTERVAL) {
             self.last_requested_at = Some(Instant::now());
             let _ = fs::write("/dev/kmsg", "<2>tierce: rebooting to give the root ticket up\n");
-            let _ = kill(Pid::from_raw(1), Signal::SIGINT); // as for Ctrl-Alt-Del
+            let _ = kill(Pid::from_raw(1), Signal::SIGINT); // init treats this as Ctrl-Alt-Del
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Early start: a machine mounts its root file system only with a ticket (docs/early-start.md).
 //!
 //! - `wait` runs in the initramfs. It starts the keeper, and returns when root may be mounted.
-//! - `keeper` runs until power-off. It starts the guard once. It runs the *early agent*
-//!   whenever the agent of the real root does not run.
-//! - This file has the state that these processes share: a few files on a tmpfs.
+//! - `keeper` runs until power-off. It starts the guard once. It also runs the *early agent*, the
+//!   agent from the initramfs, whenever the regular agent from the real root file system is not
+//!   running.
+//! - This module has the state that these processes share: a few files on a tmpfs.
 
 mod keeper;
 mod wait;
@@ -20,14 +21,15 @@ use tierce_config::{Config, INITRAMFS_DATA_DIR};
 pub(crate) use keeper::run_keeper;
 pub(crate) use wait::wait_for_root_ticket;
 
-/// The programs and libraries that the keeper needs, one path a line. Only an initramfs has it.
+/// Lists the programs and libraries that the keeper needs, one path per line. The list exists only
+/// in an initramfs.
 const KEEPER_FILE_LIST: &str = "/etc/tierce-early.files";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The agent of the real root waits this long for the early agent to end.
+/// The regular agent waits this long for the early agent, which came from the initramfs, to exit.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum EarlyError {
+pub(crate) enum EarlyStartError {
     #[error("this command runs only in an initramfs: docs/early-start.md")]
     NoInitramfs,
     #[error(transparent)]
@@ -54,11 +56,11 @@ pub(crate) enum EarlyError {
     Io(&'static str, io::Error),
 }
 
-/// A file that the processes share.
+/// A file on tmpfs through which the waiting boot process, the keeper and the agents share state.
 #[derive(Clone, Copy)]
 enum StateFile {
-    /// Exists until the mount is allowed. Its absence means that root may be mounted, so deleting a
-    /// file never releases the ticket.
+    /// Exists until the mount is allowed. Without this file, the agent assumes that root is mounted
+    /// and keeps the ticket, so deleting state files can never release the ticket.
     MountPending,
     /// `MountPending` is renamed to this when the agent allows the mount.
     MountAllowed,
@@ -68,7 +70,8 @@ enum StateFile {
     BootStatus,
     BootIdentity,
     KeeperLock,
-    /// Held by the agent of the real root.
+    /// Locked by the regular agent while it runs. The keeper runs the early agent only while this
+    /// lock is free.
     SuccessorLock,
     /// The output of the keeper, the guard and the early agent.
     Log,
@@ -112,7 +115,8 @@ pub(crate) fn is_root_mount_allowed() -> bool {
     !StateFile::MountPending.exists()
 }
 
-/// Lets the initramfs mount root. The guard must watch the ticket already.
+/// Lets the initramfs mount the root file system. Call this only once the guard is watching the
+/// root ticket's lease.
 #[expect(clippy::disallowed_methods, reason = "the name of the file is the state")]
 pub(crate) fn allow_root_mount() -> io::Result<()> {
     fs::rename(StateFile::MountPending.path(), StateFile::MountAllowed.path())
@@ -141,7 +145,8 @@ fn boot_identity(config: &Config) -> Option<String> {
     ))
 }
 
-/// The file is on the machine's own disk, so it is readable before root is mounted.
+/// Returns the path of agent.toml on the machine's own disk, which is readable before the root file
+/// system is mounted.
 fn local_config_path() -> PathBuf {
     Path::new(INITRAMFS_DATA_DIR).join("agent.toml")
 }
@@ -152,17 +157,17 @@ fn local_config_path() -> PathBuf {
 pub(crate) fn take_over_from_early_agent(
     config: &Config,
     is_free: impl Fn() -> bool,
-) -> Result<Option<Flock<File>>, EarlyError> {
+) -> Result<Option<Flock<File>>, EarlyStartError> {
     let booted = StateFile::BootIdentity.read();
     match (booted.is_empty(), config.root_ticket()) {
         (true, None) => return Ok(None),
         (true, Some(ticket)) => {
-            return Err(EarlyError::BootedWithoutTicket(ticket.name.clone()));
+            return Err(EarlyStartError::BootedWithoutTicket(ticket.name.clone()));
         }
         (false, _) if boot_identity(config).as_ref() == Some(&booted) => {}
         (false, _) => {
             let configured = boot_identity(config).unwrap_or_else(|| "no root ticket".to_owned());
-            return Err(EarlyError::IdentityChanged { booted, configured });
+            return Err(EarlyStartError::IdentityChanged { booted, configured });
         }
     }
     if std::env::args_os().next().is_some_and(|name| name == keeper::EARLY_AGENT_PROCESS_NAME) {
@@ -176,5 +181,5 @@ pub(crate) fn take_over_from_early_agent(
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    Err(EarlyError::AgentStillRunning)
+    Err(EarlyStartError::AgentStillRunning)
 }

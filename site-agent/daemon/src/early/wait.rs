@@ -8,8 +8,8 @@ use std::process::Child;
 use std::time::{Duration, Instant};
 
 use super::{
-    EarlyError, KEEPER_FILE_LIST, POLL_INTERVAL, StateFile, boot_identity, is_root_mount_allowed,
-    keeper, local_config_path,
+    EarlyStartError, KEEPER_FILE_LIST, POLL_INTERVAL, StateFile, boot_identity,
+    is_root_mount_allowed, keeper, local_config_path,
 };
 use tierce_config::Config;
 
@@ -17,25 +17,25 @@ use tierce_config::Config;
 const STATUS_REPEAT_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Returns `Ok` only when this site holds the ticket and the guard watches it.
-pub(crate) fn wait_for_root_ticket(timeout: Option<Duration>) -> Result<(), EarlyError> {
+pub(crate) fn wait_for_root_ticket(timeout: Option<Duration>) -> Result<(), EarlyStartError> {
     if !Path::new(KEEPER_FILE_LIST).exists() {
-        return Err(EarlyError::NoInitramfs);
+        return Err(EarlyStartError::NoInitramfs);
     }
     let config = Config::load(&local_config_path()).map_err(Box::new)?;
     let (Some(ticket), Some(identity)) = (config.root_ticket(), boot_identity(&config)) else {
-        return Err(EarlyError::NoRootTicket(local_config_path()));
+        return Err(EarlyStartError::NoRootTicket(local_config_path()));
     };
     let (site, ticket) = (config.site.clone(), ticket.name.clone());
     let mut keeper =
-        start_keeper(&identity).map_err(|e| EarlyError::Io("the keeper did not start", e))?;
+        start_keeper(&identity).map_err(|e| EarlyStartError::Io("the keeper did not start", e))?;
     let started_at = Instant::now();
     let (mut last_status, mut printed_at) = (String::new(), started_at);
     while !StateFile::MountAllowed.exists() {
         if keeper.as_mut().is_some_and(|keeper| !matches!(keeper.try_wait(), Ok(None))) {
-            return Err(EarlyError::KeeperExited(keeper::log_tail()));
+            return Err(EarlyStartError::KeeperExited(keeper::log_tail()));
         }
         if timeout.is_some_and(|timeout| started_at.elapsed() >= timeout) {
-            return Err(EarlyError::Timeout { site, ticket, reason: last_status });
+            return Err(EarlyStartError::Timeout { site, ticket, reason: last_status });
         }
         let status = StateFile::BootStatus.read();
         if !status.is_empty()
@@ -47,10 +47,12 @@ pub(crate) fn wait_for_root_ticket(timeout: Option<Duration>) -> Result<(), Earl
         std::thread::sleep(POLL_INTERVAL);
     }
     if StateFile::RebootRequested.exists() {
-        return Err(EarlyError::MustReboot { site, ticket });
+        return Err(EarlyStartError::MustReboot { site, ticket });
     }
-    // Another machine may have written to blocks that this one has read while it waited.
-    fs::write("/proc/sys/vm/drop_caches", "1").map_err(|e| EarlyError::Io("dropping caches", e))?;
+    // Drop the page cache, because the previous holder may have changed blocks of the shared disk
+    // that this machine read while it waited.
+    fs::write("/proc/sys/vm/drop_caches", "1")
+        .map_err(|e| EarlyStartError::Io("dropping caches", e))?;
     println!("tierce: {site} holds ticket {ticket}: root may be mounted");
     Ok(())
 }

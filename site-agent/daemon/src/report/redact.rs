@@ -75,7 +75,8 @@ const HARMLESS_KEYS: &[&str] = &[
 ];
 /// Keys whose values are a program and its arguments, which may include secrets.
 const COMMAND_KEYS: &[&str] = &["handler", "program"];
-/// Covers parameters of resource and fence agents, and attributes of resources and nodes.
+/// The names whose values may appear in a report: parameters of resource and fence agents, and
+/// attributes of resources and nodes.
 const HARMLESS_PARAMETERS: &[&str] = &[
     "action",
     "allow-migrate",
@@ -166,7 +167,8 @@ const HARMLESS_PARAMETERS: &[&str] = &[
 /// The cluster itself writes the node attributes with these prefixes, so they hold no secrets.
 const STATE_ATTRIBUTE_PREFIXES: &[&str] =
     &["#", "fail-count-", "last-failure-", "master-", "shutdown", "terminate"];
-/// The cluster writes these CIB attributes, or they only name other objects.
+/// These CIB attributes hold no secrets: the cluster writes them itself, or they are fixed
+/// keywords, numbers or the names of other objects.
 const HARMLESS_XML_ATTRIBUTES: &[&str] = &[
     "action",
     "admin_epoch",
@@ -333,7 +335,8 @@ fn redact_parameter(name: &str, value: &str, redactor: &mut Redactor) -> String 
     if let Some(removed) = redactor.redact_if_secret_key(name, value) {
         return removed;
     }
-    // People append the password to the account name, or put it on the wrong line.
+    // Account and port fields are kept only if they look harmless, because people append the
+    // password to the account name or enter it in the wrong field.
     let is_account_field = ["ipport", "login", "port", "user", "username"].contains(&name);
     let looks_harmless = value.bytes().all(|b| b.is_ascii_lowercase() || b"_-".contains(&b))
         || value.len() <= 5 && value.bytes().all(|b| b.is_ascii_digit());
@@ -343,9 +346,9 @@ fn redact_parameter(name: &str, value: &str, redactor: &mut Redactor) -> String 
     redactor.redact_value(value)
 }
 
-/// Returns the redacted CIB, without comments and text nodes. Digests are removed too, because they
-/// expose a short password to brute force. The planner works without digests, and treats no
-/// parameter as changed.
+/// Returns the redacted CIB, without comments and text nodes. Parameter digests are removed too,
+/// because they expose a short password to brute force. The scheduler can still read such a CIB,
+/// and treats all parameters as unchanged.
 pub(super) fn redact_cib(text: &str, redactor: &mut Redactor) -> String {
     let start = text.find("<cib").unwrap_or_default();
     let cib = match Document::parse(&text[start..]) {

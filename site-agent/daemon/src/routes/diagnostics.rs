@@ -47,7 +47,8 @@ fn to_check(Diagnostic { grade, subject, text }: Diagnostic) -> Check {
     }
 }
 
-/// Tests, in a private network, whether this kernel shuts a gate by itself when its lease ends.
+/// Tests, in a private network namespace, whether this kernel shuts a gate by itself when its lease
+/// ends.
 pub fn check_gate_expiry() -> Check {
     /// The bound that switchover.md specifies, counted from the end of the lease.
     const MAX_SHUT_DELAY: Duration = Duration::from_millis(20);
@@ -107,7 +108,8 @@ pub(super) fn protection_lines(route: &RouteConfig, view: &RouteView) -> Vec<Str
         RouteConfig::Ospf(ospf) => {
             ospf.dead_interval.map_or(tierce_ospf::limits::DEFAULT_DEAD_INTERVAL, Duration::from)
         }
-        // There is no L3 here, because the routing daemon keeps announcing after this agent dies.
+        // Routers do not drop this route when the agent dies (no L3), because the routing daemon
+        // keeps announcing it.
         RouteConfig::Router(_) => return vec![format!("L4 newer term wins ({})", view.announcer)],
     };
     vec![

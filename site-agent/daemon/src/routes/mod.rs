@@ -37,7 +37,8 @@ impl RouteAnnouncers {
     pub(crate) fn prepare(&mut self, route: &RouteConfig) -> Result<(), RouteUpdateError> {
         let announcer = self.get_or_spawn_announcer(route)?;
         match idle_advertisement(route) {
-            // A restarted agent may get its ticket back, so a daemon's route stays for now.
+            // Adopt a route that an external routing daemon still announces, instead of withdrawing
+            // it. A restarted agent may still hold the ticket.
             Advertisement::Withdrawn => announcer.adopt(route.prefix())?,
             standby => announcer.request_advertisement(route.prefix(), standby)?,
         }
@@ -95,7 +96,8 @@ impl RouteAnnouncers {
         }
     }
 
-    /// Describes the protection layers (L3, L4) that the route currently provides.
+    /// Describes which protections the route currently provides: routers drop a silent node (L3),
+    /// and prefer the newer term (L4).
     pub(crate) fn protection_lines(&self, route: &RouteConfig) -> Vec<String> {
         diagnostics::protection_lines(route, &self.view(route))
     }

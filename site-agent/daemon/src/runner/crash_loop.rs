@@ -1,7 +1,8 @@
 //! Detects cluster resources that fail again after every restart.
 //!
 //! Without a `migration-threshold`, a cluster restarts a failed resource on its node for ever. This
-//! module applies the limit of a single machine to the cluster's fail counts.
+//! module applies the restart limit of a single-machine site (`DEFAULT_MAX_RESTARTS`) to the
+//! cluster's fail counts, so that the ticket can move to another site.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,8 @@ impl CrashLoopDetector {
         for (resource, &total) in fail_counts {
             let initial = FailureCounts { total, recent: 0, last_failure_at: now };
             let failures = self.0.entry(resource.clone()).or_insert(initial);
-            // A lower count follows a cleanup or a `failure-timeout`.
+            // Start counting again after a quiet period, or if a cleanup or a `failure-timeout` has
+            // lowered the CIB's count.
             if total < failures.total || now.since(failures.last_failure_at) >= FAILURE_EXPIRY {
                 failures.recent = 0;
             }

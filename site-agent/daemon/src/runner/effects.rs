@@ -9,7 +9,7 @@ use tierce_cluster::control::HeldLease;
 use tierce_dns::{Peer, PropagationResult};
 use tierce_enforcement::runner::{Action, Effect, Input, LifecycleEvent, ResourceActionResult};
 use tierce_executor::{
-    self as executor, ActionContext, ActionLogEntry, Outcome, Status, file_lock,
+    self as executor, ActionContext, ActionLogEntry, Outcome, Status, lock_with_timeout,
 };
 use tierce_guard_client::TicketWatch;
 use tierce_ticket::data::CopyRole;
@@ -24,9 +24,9 @@ use super::limits::{
     DNS_RETRY_INTERVAL, DNS_TIMEOUT, DNS_VERIFY_TIMEOUT, LOCK_TIMEOUT, MAX_QUEUED_EVENTS,
     MAX_QUEUED_HISTORY_LINES, PROCESS_RESCAN_DELAY, ROUTE53_RETRY_TIMEOUT,
 };
-use super::settings::{PartSpec, emergency_lock_path, lock_path};
+use super::settings::{PartSpec, emergency_lock_path, ticket_lock_path};
 use super::{RunPhase, RunnerEvent, clock, guard};
-use crate::backend::{Activity, BackendError, DrainOutcome, SiteBackend};
+use crate::backend::{BackendError, DrainOutcome, ResourceActivity, SiteBackend};
 use crate::data::CopyError;
 use crate::data::driver::{CopyRequest, DataDriver, PromotionPermit};
 use crate::processes::ProcessOwner;
@@ -46,7 +46,13 @@ impl RunnerTask {
 
     fn execute_effect(&mut self, now: HolderTime, index: usize, effect: Effect) {
         match effect {
-            Effect::RunAction { resource_index: part, serial, action, timeout, term } => {
+            Effect::RunAction {
+                resource_index: part,
+                operation_id: serial,
+                action,
+                timeout,
+                term,
+            } => {
                 self.spawn_action(index, part, serial, action, timeout, term);
             }
             Effect::CancelAction { resource_index: part } => {
@@ -54,13 +60,19 @@ impl RunnerTask {
                     *cancel = None; // dropping the sender cancels the action
                 }
             }
-            Effect::OpenEndpoints { serial, term } => self.open_endpoints(now, index, serial, term),
-            Effect::CloseEndpoints { serial } => {
+            Effect::OpenEndpoints { operation_id: serial, term } => {
+                self.open_endpoints(now, index, serial, term);
+            }
+            Effect::CloseEndpoints { operation_id: serial } => {
                 self.cancel_dns_update(index);
                 self.tickets[index].reannounce_times.clear();
                 let outcome = self.endpoints.shut(&self.tickets[index].settings);
                 let outcome = outcome.map_err(|error| error.to_string());
-                self.step_machine(now, index, Input::EndpointsClosed { serial, outcome });
+                self.step_machine(
+                    now,
+                    index,
+                    Input::EndpointsClosed { operation_id: serial, outcome },
+                );
             }
             Effect::WithdrawRoute => self.endpoints.withdraw_routes(&self.tickets[index].settings),
             Effect::ArmGuard(term) => {
@@ -86,8 +98,6 @@ impl RunnerTask {
         }
     }
 
-    // ---- actions ------------------------------------------------------------------------------
-
     /// Raises a default start timeout to that of the resource's systemd unit, if it has one.
     fn extend_start_timeout(
         &self,
@@ -99,7 +109,7 @@ impl RunnerTask {
         let settings = &self.tickets[index].settings;
         match (settings.part_specs.get(part), action) {
             (Some(PartSpec::Resource(spec)), Action::Start)
-                if !settings.explicit_start_timeouts.contains(&spec.id) =>
+                if !settings.ids_with_explicit_start_timeout.contains(&spec.id) =>
             {
                 let unit_timeout = self.executor.unit_action_timeout(spec, executor::Action::Start);
                 timeout.max(unit_timeout.unwrap_or_default())
@@ -129,7 +139,8 @@ impl RunnerTask {
         let name = managed.settings.name.clone();
         let mut env = ProcessOwner::from_config(&self.options.config).ticket_env(&name);
         if term > Term(0) {
-            env.insert("TIERCE_TERM".to_owned(), term.to_string()); // R18
+            // The term lets a resource agent fence off an older holder (R18).
+            env.insert("TIERCE_TERM".to_owned(), term.to_string());
         }
         let (is_probe, behind_mount) =
             (action == Action::Probe, managed.settings.is_behind_mount(part));
@@ -145,16 +156,17 @@ impl RunnerTask {
         managed.cancel_senders[part] = Some(cancel);
         let executor = self.executor.clone();
         let stop_permits = self.stop_permits.clone();
-        let lock_path = lock_path(executor.settings(), &name);
+        let lock_path = ticket_lock_path(executor.settings(), &name);
         let emergency_lock = emergency_lock_path(executor.settings(), &name);
         let (backend, lease) = (self.backend.clone(), self.cluster_lease(index, term));
         let budget = self.tickets[index].settings.plan.stop_budget;
         let is_restart = self.tickets[index].machine.should_run();
-        // A drain gets the cluster's stop timeouts, plus the part's own timeout as an allowance for
-        // other work that the cluster may be doing.
+        // A drain gets the stop timeouts of the cluster's resources in addition to `timeout`, which
+        // allows for other work that the cluster may have to finish first.
         let timeout = match action {
             Action::Drain => timeout + self.site_monitor.stop_timeout(&name),
-            // Waiting longer for a failed primary would only prolong the outage.
+            // This stop precedes the restart of a failed primary. Limit it to the stop budget,
+            // because a slow demotion would only prolong the outage.
             Action::Stop if is_restart && matches!(kind, PartSpec::DataPrimary(_)) => {
                 timeout.min(budget)
             }
@@ -184,8 +196,8 @@ impl RunnerTask {
                 };
                 let spec = match (kind, driver) {
                     (PartSpec::Resource(spec), _) => spec,
-                    // A standby is not probed here, because the copy's task monitors it and reports
-                    // to the ledger.
+                    // The probe of a stopped ticket skips the driver (see the next arm), because
+                    // the copy's task already monitors a standby.
                     (PartSpec::DataPrimary(_), Some(driver))
                         if !is_probe || phase != RunPhase::Stopped =>
                     {
@@ -212,15 +224,16 @@ impl RunnerTask {
                     false => classify_outcome(action, &outcome),
                 }
             };
-            let verdict = tokio::select! {
+            let action_result = tokio::select! {
                 biased;
                 // Dropping the future aborts the action. The resource's next action waits for the
                 // abort.
                 _ = cancelled => ResourceActionResult::Cancelled,
-                verdict = execution => verdict,
+                action_result = execution => action_result,
             };
-            // A cluster's resources are logged one by one.
-            if !is_cluster || matches!(verdict, ResourceActionResult::Failed { .. }) {
+            // A cluster action is logged only if it fails, because the actions of the cluster's
+            // resources are logged individually.
+            if !is_cluster || matches!(action_result, ResourceActionResult::Failed { .. }) {
                 let entry = ActionLogEntry {
                     action: &action.to_string(),
                     resource: &resource,
@@ -228,9 +241,14 @@ impl RunnerTask {
                     ticket: Some(&name),
                     duration_ms: started_at.elapsed().as_millis() as u64,
                 };
-                log_action(entry, action, &verdict, is_restart);
+                log_action(entry, action, &action_result, is_restart);
             }
-            TaskResult::ActionFinished { ticket_index: index, part_index: part, serial, verdict }
+            TaskResult::ActionFinished {
+                ticket_index: index,
+                part_index: part,
+                action_serial: serial,
+                outcome: action_result,
+            }
         });
     }
 
@@ -240,11 +258,14 @@ impl RunnerTask {
         index: usize,
         part: usize,
         serial: u64,
-        verdict: ResourceActionResult,
+        action_result: ResourceActionResult,
     ) {
         let should_run = self.tickets[index].machine.should_run();
         self.tickets[index].last_action_at = now;
-        if verdict == ResourceActionResult::Ok && should_run && self.guard.needs_process_groups() {
+        if action_result == ResourceActionResult::Ok
+            && should_run
+            && self.guard.needs_process_groups()
+        {
             self.tickets_to_scan.insert(self.tickets[index].settings.name.clone());
         }
         if let Some(PartSpec::Resource(spec)) = self.tickets[index].settings.part_specs.get(part)
@@ -255,7 +276,11 @@ impl RunnerTask {
         self.step_machine(
             now,
             index,
-            Input::ActionFinished { resource_index: part, serial, result: verdict },
+            Input::ActionFinished {
+                resource_index: part,
+                operation_id: serial,
+                result: action_result,
+            },
         );
     }
 
@@ -265,8 +290,6 @@ impl RunnerTask {
         argv.extend(["--config".to_owned(), config, "--ticket".to_owned(), name.to_owned()]);
         argv
     }
-
-    // ---- endpoints and DNS --------------------------------------------------------------------
 
     fn open_endpoints(&mut self, now: HolderTime, index: usize, serial: u64, term: Term) {
         let preconnect = self.tickets[index].dns.preconnect_task.take();
@@ -289,18 +312,22 @@ impl RunnerTask {
             Ok(None) => {
                 self.tickets[index].reannounce_times =
                     Endpoints::reannounce_times(&self.tickets[index].settings, now);
-                self.step_machine(now, index, Input::EndpointsOpened { serial, outcome: Ok(()) });
+                self.step_machine(
+                    now,
+                    index,
+                    Input::EndpointsOpened { operation_id: serial, outcome: Ok(()) },
+                );
             }
             Err(e) => self.step_machine(
                 now,
                 index,
-                Input::EndpointsOpened { serial, outcome: Err(e.to_string()) },
+                Input::EndpointsOpened { operation_id: serial, outcome: Err(e.to_string()) },
             ),
         }
     }
 
-    /// Connects to the name server and reads the fence while the resources start. Opening the
-    /// endpoints then takes only one round trip.
+    /// While the resources start, connects to the name server and reads the term of the last DNS
+    /// update. Updating the records afterwards then takes only one round trip.
     fn preconnect_dns(&mut self, index: usize) {
         let entry = &self.tickets[index];
         if entry.dns.preconnect_task.is_some() || entry.machine.are_endpoints_open() {
@@ -308,7 +335,7 @@ impl RunnerTask {
         }
         let Ok(Some(mut client)) = self.endpoints.dns_client(&entry.settings) else { return };
         self.tickets[index].dns.preconnect_task = Some(tokio::spawn(async move {
-            // The update itself reconnects, and reports any error.
+            // The error is ignored, because the update itself reconnects and reports any error.
             let _ = client.connect(Instant::now() + DNS_TIMEOUT).await;
             client
         }));
@@ -373,7 +400,10 @@ impl RunnerTask {
                 self.step_machine(
                     now,
                     index,
-                    Input::EndpointsOpened { serial, outcome: Err(failure.to_string()) },
+                    Input::EndpointsOpened {
+                        operation_id: serial,
+                        outcome: Err(failure.to_string()),
+                    },
                 );
             }
             (Err(failure), None) if failure.is_superseded() => {
@@ -390,7 +420,7 @@ impl RunnerTask {
                     self.step_machine(
                         now,
                         index,
-                        Input::EndpointsOpened { serial, outcome: Ok(()) },
+                        Input::EndpointsOpened { operation_id: serial, outcome: Ok(()) },
                     );
                 }
                 self.dirty_tickets.insert(index);
@@ -446,8 +476,6 @@ impl RunnerTask {
         }
     }
 
-    // ---- events -------------------------------------------------------------------------------
-
     fn handle_notification(&mut self, index: usize, notification: LifecycleEvent) {
         self.log_transition(index, &notification);
         let (notification, message) = match notification {
@@ -455,8 +483,8 @@ impl RunnerTask {
                 return self.record_history(index, Some(part), &message);
             }
             LifecycleEvent::Started { elapsed, .. } => {
-                // Adopted resources still have the previous agent's lease, which may expire before
-                // the next renewal.
+                // Extend the leases at once. Adopted resources still have the previous agent's
+                // lease, which may expire before the next renewal.
                 self.extend_cluster_leases();
                 (notification, format!("started in {elapsed:?}"))
             }
@@ -520,14 +548,16 @@ impl RunnerTask {
                 let duration_ms = elapsed.as_micros() as f64 / 1e3;
                 tracing::info!(ticket, site, %term, duration_ms, "service stopped");
             }
-            LifecycleEvent::StartFailed { term, reason: why } => {
-                tracing::error!(ticket, site, %term, reason = why, "service cannot run here");
+            LifecycleEvent::StartFailed { term, reason: failure_reason } => {
+                tracing::error!(ticket, site, %term, reason = failure_reason, "service cannot run \
+                     here");
             }
-            LifecycleEvent::StopFailed { term, reason: why } => {
-                tracing::error!(ticket, site, %term, reason = why, "service stop failed; retrying");
+            LifecycleEvent::StopFailed { term, reason: failure_reason } => {
+                tracing::error!(ticket, site, %term, reason = failure_reason, "service stop \
+                     failed; retrying");
             }
             LifecycleEvent::StopRecovered => {
-                tracing::info!(ticket, site, "service stopped after a retry")
+                tracing::info!(ticket, site, "service stopped after a retry");
             }
             LifecycleEvent::ResourceMessage {
                 resource_index: part,
@@ -589,21 +619,22 @@ impl RunnerTask {
         event
     }
 
-    // ---- shutdown -----------------------------------------------------------------------------
-
-    /// Shuts down cleanly: waits until the guard knows what was disarmed, and closes the sessions.
-    /// Running resources are left to the guard.
+    /// Waits until the guard has acknowledged all messages, and closes the router sessions. Running
+    /// resources are left to the guard.
     pub(super) async fn shutdown(&mut self) {
         let deadline =
-            tokio::time::Instant::now() + tierce_guard_client::limits::GUARD_RESPONSE_TIMEOUT;
+            tokio::time::Instant::now() + tierce_guard_client::limits::MIN_GUARD_RESPONSE_TIMEOUT;
         while !self.guard.is_idle() {
             tokio::select! {
-                () = self.guard.readable() => self.guard.receive_replies(guard::to_boot_time(clock::now())),
+                () = self.guard.readable() => {
+                    self.guard.receive_replies(guard::to_boot_time(clock::now()));
+                }
                 () = tokio::time::sleep_until(deadline) => break,
             }
         }
         self.tasks.abort_all();
-        // The site's nodes keep running without this agent, so send them its last lease.
+        // The site's nodes keep running without this agent, so send them the newest lease before
+        // exiting.
         self.is_extending_leases = false;
         self.extend_cluster_leases();
         while self.tasks.join_next().await.is_some() {}
@@ -630,7 +661,8 @@ async fn run_resource_action(
         Action::Stop | Action::Drain => executor::Action::Stop,
     };
     let mut outcome = executor.run(spec, agent_action, context).await;
-    // Retry if the guard's command runs the same stop: one of two concurrent unmounts fails.
+    // Retry a failed stop if the guard's stop command is running too. Concurrent stops can make
+    // each other fail, as two unmounts of one file system do.
     if action == Action::Stop
         && outcome.status == Status::Error
         && lock_with_timeout(emergency_lock, Duration::ZERO).await.is_none()
@@ -704,9 +736,9 @@ async fn run_cluster_action(
         }
         Action::Probe | Action::Monitor => {
             backend.probe_activity(&lease.ticket, timeout).await.map(|activity| match activity {
-                Activity::Allowed => ResourceActionResult::Ok,
-                Activity::Lingering => ResourceActionResult::PartiallyRunning,
-                Activity::Stopped => ResourceActionResult::NotRunning,
+                ResourceActivity::Allowed => ResourceActionResult::Ok,
+                ResourceActivity::Lingering => ResourceActionResult::PartiallyRunning,
+                ResourceActivity::Stopped => ResourceActionResult::NotRunning,
             })
         }
     };
@@ -732,7 +764,8 @@ fn classify_outcome(action: Action, outcome: &Outcome) -> ResourceActionResult {
     let is_monitor = matches!(action, Action::Probe | Action::Monitor);
     match outcome.status {
         _ if outcome.cancelled => ResourceActionResult::Cancelled,
-        // Each restart would cost the whole timeout again, while another site could serve.
+        // A start that timed out is not retried. Each retry could cost the whole timeout again,
+        // while another site could already be serving.
         _ if outcome.timed_out && action == Action::Start => {
             let reason =
                 format!("{}; a slow start needs a longer start-timeout", outcome.summary());
@@ -753,8 +786,8 @@ fn classify_outcome(action: Action, outcome: &Outcome) -> ResourceActionResult {
     }
 }
 
-/// Invokes this executable's `stop-ticket`. The multi-call binaries need the subcommand `agent`
-/// first.
+/// Returns the command line for this executable's `stop-ticket`. The multi-call binaries need the
+/// subcommand `agent` first.
 fn default_stop_command() -> Vec<String> {
     let exe = std::env::current_exe().unwrap_or_else(|_| "/usr/bin/tierce-agent".into());
     let multi_call = exe.file_name().is_some_and(|name| name == "tierce" || name == "tierce-lab");
@@ -766,23 +799,26 @@ fn default_stop_command() -> Vec<String> {
     argv
 }
 
-/// Skips probes: a standby repeats them, and only the state machine knows which result is new.
+/// Logs the result of an action, except for probes. A standby repeats its probes, so the state
+/// machine reports their results, and only when they change.
 fn log_action(
     entry: ActionLogEntry<'_>,
     action: Action,
-    verdict: &ResourceActionResult,
+    action_result: &ResourceActionResult,
     should_run: bool,
 ) {
     if action == Action::Probe {
         return;
     }
-    match (action, verdict) {
-        (_, ResourceActionResult::Failed { reason: why, .. }) => entry.log_failure(why),
+    match (action, action_result) {
+        (_, ResourceActionResult::Failed { reason: failure_reason, .. }) => {
+            entry.log_failure(failure_reason);
+        }
         (Action::Start | Action::Monitor, ResourceActionResult::NotRunning) => {
-            entry.log_failure("not running")
+            entry.log_failure("not running");
         }
         (Action::Start, ResourceActionResult::Ok) => {
-            entry.log_success("this site holds the ticket")
+            entry.log_success("this site holds the ticket");
         }
         (Action::Stop, ResourceActionResult::Ok | ResourceActionResult::NotRunning) => {
             entry.log_success(if should_run { "recovery" } else { "the service is stopping" });

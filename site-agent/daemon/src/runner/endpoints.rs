@@ -37,7 +37,7 @@ pub(crate) enum EndpointError {
     Route(#[from] crate::routes::RouteUpdateError),
     #[error(transparent)]
     Dns(#[from] tierce_dns::DnsError),
-    /// The gate or the address sockets could not be opened, for this reason.
+    /// The gate or the sockets for managing addresses could not be opened. The string is the cause.
     #[error("{0}")]
     Unavailable(String),
     #[error("no lease is known yet")]
@@ -49,7 +49,8 @@ pub(crate) enum EndpointError {
 }
 
 impl EndpointError {
-    /// Returns true if another holder has written the name, so that this site must not serve.
+    /// Returns true if another holder has written the DNS records under the same or a newer term.
+    /// This site must then not serve.
     pub(super) fn is_superseded(&self) -> bool {
         use tierce_dns::DnsError::{Superseded, TermConflict};
         matches!(self, Self::Dns(Superseded { .. } | TermConflict { .. }))
@@ -223,7 +224,8 @@ impl Endpoints {
         }
     }
 
-    /// Omits the first announcement, which `open` sends. Empty if the address has no interface.
+    /// Returns the times at which to repeat the address announcement that `open` sends. Empty if
+    /// the address has no interface.
     pub(crate) fn reannounce_times(settings: &TicketSettings, now: HolderTime) -> Vec<HolderTime> {
         let has_interface = settings.address.as_ref().is_some_and(|a| a.interface.is_some());
         if has_interface {
@@ -233,8 +235,8 @@ impl Endpoints {
         }
     }
 
-    /// Announces the address to the neighbours. A lost announcement is repeated, and a missing
-    /// permission shows in status.
+    /// Announces the address to the neighbours on its link. A failure is only logged, because the
+    /// announcement is repeated.
     pub(crate) fn announce_address(&mut self, settings: &TicketSettings) {
         let Some(address) = &settings.address else { return };
         let Some(name) = &address.interface else { return };
@@ -260,7 +262,8 @@ impl Endpoints {
                 Err(error) => Err(error.into()),
             };
             tracing::debug!(ticket = %settings.name, "address shut");
-            // Safety does not depend on this: the remaining flows time out by themselves.
+            // A failed flush is only logged, because the tracked connections time out by
+            // themselves.
             if let Err(reason) = flush_conntrack(address.ip) {
                 tracing::warn!(ip = %address.ip, reason = %reason, "cannot flush tracked \
                      connections");
@@ -271,7 +274,7 @@ impl Endpoints {
         {
             let removed = match vip.find_link(name) {
                 Ok(link) => vip.delete_address(link, address.ip, prefix_length(address)),
-                Err(VipError::NoInterface(_)) => Ok(()), // the address vanished with it
+                Err(VipError::NoInterface(_)) => Ok(()), // the address is gone too
                 Err(error) => Err(error),
             };
             result = result.and(removed.map_err(EndpointError::from));
@@ -324,15 +327,16 @@ impl Endpoints {
         self.gate_error = result.err().map(|error| error.to_string());
     }
 
-    /// Describes the layers L1, L3 and L4 as they currently work, which may differ from the
-    /// configuration.
+    /// Describes the protection that the endpoints currently provide, which may differ from the
+    /// configuration: the gate and address lifetime (L1), router timeouts (L3), and the precedence
+    /// of newer terms (L4).
     pub(crate) fn protection_lines(&self, settings: &TicketSettings, is_open: bool) -> Vec<String> {
         let mut lines = Vec::new();
         if let Some(address) = &settings.address {
             match (&self.gate, &self.gate_error) {
                 _ if settings.loss_action == LeaseLossAction::Freeze => {}
                 _ if !is_gated(settings, address) => {
-                    lines.push("no L1 kernel gate: it is off".into())
+                    lines.push("no L1 kernel gate: it is off".into());
                 }
                 (LazyHandle::Ready(_), Some(reason)) | (LazyHandle::Unavailable(reason), _) => {
                     lines.push(format!("no L1 kernel gate: {reason}"));

@@ -43,20 +43,21 @@ use crate::processes::Process;
 /// A ticket with resources, handlers or endpoints at this site, in contrast to a `BareTicket`.
 pub(super) struct ManagedTicket {
     pub(super) settings: TicketSettings,
-    /// The settings without local additions such as endpoint errors. A reload compares against
-    /// these.
+    /// The settings as configured, before the runner adds endpoint errors or removed resources. A
+    /// reload compares against these to detect a change.
     pub(super) configured_settings: TicketSettings,
     /// Reloaded settings, which take effect once the ticket's resources have stopped.
     pub(super) pending_settings: Option<TicketSettings>,
     pub(super) id: Option<TicketId>,
     pub(super) machine: TicketStateMachine,
-    /// Overrides the session's deadline D during a forced revoke.
+    /// Overrides the site's lease deadline during a forced revoke.
     pub(super) pinned_deadline: Option<HolderTime>,
     pub(super) readiness_checks: ReadinessChecks,
-    /// One slot per part. Dropping a sender cancels that part's action.
+    /// One slot for each entry of `settings.part_specs`. Dropping a sender cancels that entry's
+    /// running action.
     pub(super) cancel_senders: Vec<Option<oneshot::Sender<()>>>,
     pub(super) reannounce_times: Vec<HolderTime>,
-    pub(super) dns: DnsUpdate,
+    pub(super) dns: DnsUpdateState,
     /// The key of this ticket's entry in `RunnerTask::timers`.
     pub(super) timer_at: Option<HolderTime>,
     /// The completion time of the last action. Cluster observations that began earlier are stale.
@@ -74,12 +75,13 @@ impl ManagedTicket {
 }
 
 #[derive(Default)]
-pub(super) struct DnsUpdate {
+pub(super) struct DnsUpdateState {
     /// Connects to the name server while the resources start.
     pub(super) preconnect_task: Option<JoinHandle<PreparedUpdate>>,
     pub(super) update_task: Option<AbortHandle>,
     pub(super) term: Term,
-    /// Identifies the `Open` effect that completes after the first update attempt.
+    /// The serial number of the `Effect::OpenEndpoints` that is waiting for the first DNS update
+    /// attempt.
     pub(super) pending_open_serial: Option<u64>,
     pub(super) retry_at: Option<HolderTime>,
     pub(super) last_error: Option<String>,
@@ -99,8 +101,8 @@ pub(super) enum TaskResult {
     ActionFinished {
         ticket_index: usize,
         part_index: usize,
-        serial: u64,
-        verdict: ResourceActionResult,
+        action_serial: u64,
+        outcome: ResourceActionResult,
     },
     HandlerFinished {
         ticket_index: usize,
@@ -135,7 +137,7 @@ enum Wakeup {
     /// `None` if the task was aborted.
     TaskFinished(Option<TaskResult>),
     GuardReadable,
-    Reconciled(Vec<Repair>),
+    ReconcilerReported(Vec<Repair>),
     /// Carries false if the agent has closed the channel.
     EventChannelReady(bool),
     MailboxOrTimer,
@@ -168,7 +170,7 @@ pub(super) struct RunnerTask {
     pub(super) kernel_leases: KernelLeases,
     pub(super) endpoints: Endpoints,
     pub(super) reconciler: Reconciler,
-    /// Set when new settings take effect, and cleared once the reconciler has received their units.
+    /// True while the reconciler has yet to receive the systemd units of the current settings.
     pub(super) units_changed: bool,
     pub(super) lease_file: LeaseFile,
     pub(super) lease_deadline: Option<HolderTime>,
@@ -261,7 +263,8 @@ impl RunnerTask {
         }
     }
 
-    /// Waits for the next event. Stops have priority over renewals, and renewals over reports.
+    /// Waits for the next event. Commands, such as stops and renewals, have priority over task
+    /// results, and those over reports to the agent.
     async fn wait_for_event(&mut self) {
         let timeout = self.next_timeout();
         let wakeup = tokio::select! {
@@ -271,8 +274,10 @@ impl RunnerTask {
                 Wakeup::TaskFinished(result.ok())
             }
             () = self.guard.readable() => Wakeup::GuardReadable,
-            permit = self.event_tx.reserve(), if !self.outbox.is_empty() => Wakeup::EventChannelReady(permit.is_ok()),
-            repairs = self.reconciler.wait_for_repairs() => Wakeup::Reconciled(repairs),
+            permit = self.event_tx.reserve(), if !self.outbox.is_empty() => {
+                Wakeup::EventChannelReady(permit.is_ok())
+            }
+            repairs = self.reconciler.wait_for_repairs() => Wakeup::ReconcilerReported(repairs),
             () = tokio::time::sleep(timeout) => Wakeup::MailboxOrTimer,
         };
         match wakeup {
@@ -291,7 +296,7 @@ impl RunnerTask {
             }
             Wakeup::GuardReadable => self.guard.receive_replies(guard::to_boot_time(clock::now())),
             Wakeup::EventChannelReady(is_open) => self.flush_outbox(is_open),
-            Wakeup::Reconciled(repairs) => self.report_repairs(repairs),
+            Wakeup::ReconcilerReported(repairs) => self.report_repairs(repairs),
             Wakeup::MailboxOrTimer => {}
         }
         while let Some(event) = self.guard.poll_event() {
@@ -312,8 +317,8 @@ impl RunnerTask {
         }
     }
 
-    /// The time until the next timer. It is at most one renewal period, because the sleep uses a
-    /// different clock than the deadlines.
+    /// Returns the time until the next timer, but at most one renewal period. The limit is needed
+    /// because tokio's clock stops during a suspend, while the deadlines' clock does not.
     fn next_timeout(&self) -> std::time::Duration {
         let now = clock::now();
         let timer = self.timers.first().map(|(at, _)| *at);
@@ -323,15 +328,14 @@ impl RunnerTask {
         next.since(now).min(self.timing.renew_interval)
     }
 
-    // ---- commands -----------------------------------------------------------------------------
-
     /// Handles all queued commands and requests. Returns the reply channel of a shutdown request,
     /// if there is one.
     fn process_mailbox(&mut self, now: HolderTime) -> Option<oneshot::Sender<()>> {
         let (commands, requests) = self.mailbox.with_inbox(|inbox| {
             (std::mem::take(&mut inbox.commands), std::mem::take(&mut inbox.requests))
         });
-        // A ticket under a forced revoke must get its own deadline before the common one moves.
+        // Pin deadlines first, so that a renewal in the same batch cannot extend the lease of a
+        // ticket under a forced revoke.
         let (pins, rest): (Vec<_>, Vec<_>) = commands
             .into_iter()
             .partition(|o| matches!(o, RunnerCommand::PinTicketDeadline { .. }));
@@ -351,7 +355,7 @@ impl RunnerTask {
                 }
                 RunnerRequest::Reconfigure(tickets, timing) => {
                     self.timing = timing;
-                    self.guard.set_timing(guard::to_guard_times(&timing));
+                    self.guard.set_timing(guard::to_guard_timing(&timing));
                     self.load_settings(&tickets);
                     self.refresh_readiness();
                 }
@@ -372,8 +376,9 @@ impl RunnerTask {
             },
             RunnerCommand::Stop { ticket, name, term, deadline: stop_deadline, reason } => {
                 match self.bind_ticket_id(ticket, &name) {
-                    // Keep running, because the guard needs renewals until the reboot, even from a
-                    // restarted agent.
+                    // Only a reboot can unmount the root file system. Keep the ticket running until
+                    // then, even in a restarted agent, because the guard would reset the machine
+                    // without renewals.
                     Some(index)
                         if reason == StopReason::Handover
                             && self.tickets[index].has_leased_root_mount() =>
@@ -381,8 +386,9 @@ impl RunnerTask {
                         early::request_reboot();
                         self.step_machine(now, index, Input::Run(term));
                     }
-                    // A cluster never stops resources in maintenance, so they get no planned stop.
-                    // Only the lease's expiry ends them.
+                    // A planned stop keeps renewing the lease. That is ruled out if the cluster has
+                    // unmanaged resources: it would never stop them, and only the lease's expiry
+                    // does.
                     Some(index)
                         if matches!(reason, StopReason::Handover | StopReason::Leaving)
                             && !self.site_monitor.is_unmanaged(&name) =>
@@ -394,7 +400,7 @@ impl RunnerTask {
                         );
                     }
                     Some(index) => {
-                        self.step_machine(now, index, Input::Stop { term, stop_at: stop_deadline })
+                        self.step_machine(now, index, Input::Stop { term, stop_at: stop_deadline });
                     }
                     None => self.stop_bare_ticket(ticket, term),
                 }
@@ -457,8 +463,8 @@ impl RunnerTask {
         }
     }
 
-    /// Associates `id` with the ticket called `name`, and returns its index. Returns `None` for a
-    /// bare ticket.
+    /// Associates `id` with the ticket called `name`, and returns its index. Returns `None` if the
+    /// ticket has nothing to run at this site.
     fn bind_ticket_id(&mut self, id: TicketId, name: &str) -> Option<usize> {
         if let Some(index) = self.index_by_id.get(&id) {
             return Some(*index);
@@ -489,8 +495,6 @@ impl RunnerTask {
         self.queue_event(RunnerEvent::Stopped { ticket, term, elapsed: std::time::Duration::ZERO });
     }
 
-    // ---- machines -----------------------------------------------------------------------------
-
     pub(super) fn step_machine(&mut self, now: HolderTime, index: usize, input: Input) {
         let stop_at = self.begin_stop_at(index);
         self.tickets[index].machine.set_lease_stop_at(stop_at);
@@ -501,7 +505,12 @@ impl RunnerTask {
     fn handle_task_result(&mut self, result: TaskResult) {
         let now = clock::now();
         match result {
-            TaskResult::ActionFinished { ticket_index, part_index, serial, verdict } => {
+            TaskResult::ActionFinished {
+                ticket_index,
+                part_index,
+                action_serial: serial,
+                outcome: verdict,
+            } => {
                 self.handle_action_result(now, ticket_index, part_index, serial, verdict);
                 if self.refresh_containment(ticket_index) {
                     self.refresh_readiness();
@@ -517,10 +526,10 @@ impl RunnerTask {
                 self.report_readiness();
             }
             TaskResult::DnsUpdated { ticket_index, term, outcome } => {
-                self.handle_dns_update_result(now, ticket_index, term, outcome)
+                self.handle_dns_update_result(now, ticket_index, term, outcome);
             }
             TaskResult::DnsVerified { ticket_index, term, observations } => {
-                self.handle_dns_verification(ticket_index, term, &observations)
+                self.handle_dns_verification(ticket_index, term, &observations);
             }
             TaskResult::RescanDue { ticket_index } => {
                 self.tickets_to_scan.insert(self.tickets[ticket_index].settings.name.clone());
@@ -530,7 +539,7 @@ impl RunnerTask {
             TaskResult::LeasesExtended(response) => self.handle_lease_extension_result(response),
             TaskResult::SiteObserved(found) => self.handle_observation(now, *found),
             TaskResult::ManualGrantRevoked { ticket_index, result } => {
-                self.handle_manual_grant_revoked(ticket_index, result)
+                self.handle_manual_grant_revoked(ticket_index, result);
             }
         }
     }
@@ -568,8 +577,6 @@ impl RunnerTask {
         }
     }
 
-    // ---- settings -----------------------------------------------------------------------------
-
     /// New tickets are added and probed at once. Existing tickets get their new settings after
     /// their resources have stopped.
     fn load_settings(&mut self, tickets: &[TicketConfig]) {
@@ -599,8 +606,8 @@ impl RunnerTask {
                 self.dirty_tickets.insert(index);
             }
         }
-        // Log only at trace level, because the hash allows guessing the passwords among the
-        // parameters.
+        // Log only at trace level, because the hash would let a reader test guesses of the
+        // passwords in the settings.
         tracing::trace!(
             "the settings have the fingerprint {:016x}",
             self.settings_fingerprint(&configured_names)
@@ -633,7 +640,7 @@ impl RunnerTask {
             id: None,
             pinned_deadline: None,
             reannounce_times: Vec::new(),
-            dns: DnsUpdate::default(),
+            dns: DnsUpdateState::default(),
             timer_at: None,
             last_action_at: now,
             settings,
@@ -673,7 +680,8 @@ impl RunnerTask {
         entry.cancel_senders = settings.part_specs.iter().map(|_| None).collect();
         entry.settings = settings;
         entry.machine.resume_after_reconfigure(now);
-        // A new resource may run already, and a standby never probes one that has no monitor.
+        // Probe all resources now. A new one may be running already, and a standby does not probe a
+        // resource without a monitor periodically.
         self.step_machine(now, index, Input::PrepareTakeover);
         self.refresh_containment(index);
         self.units_changed = true;

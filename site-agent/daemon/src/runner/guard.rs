@@ -1,30 +1,30 @@
-//! Translates the agent's settings and ids for the link to the guard (layer L2).
+//! Converts the agent's settings, ids and times into the types of the guard's protocol.
 
 use std::ffi::OsString;
 
 use tierce_config::Config;
 use tierce_guard::{BootTime, Ticket};
-use tierce_guard_client::limits::GUARD_RESPONSE_TIMEOUT;
-use tierce_guard_client::{GuardLink, GuardTiming, Settings};
+use tierce_guard_client::limits::MIN_GUARD_RESPONSE_TIMEOUT;
+use tierce_guard_client::{GuardLink, GuardLinkSettings, GuardTiming};
 use tierce_ticket::ids::{Term, TicketId};
 use tierce_ticket::time::HolderTime;
 use tierce_ticket::timing::Timing;
 
 pub(super) fn build_link(config: &Config, timing: &Timing) -> GuardLink {
-    let settings = Settings {
+    let settings = GuardLinkSettings {
         socket: config.guard_socket(),
         last_resort: config.guard.mode(),
         program: config.guard.spawn.unwrap_or(true).then(|| guard_command(config)),
     };
-    GuardLink::new(settings, to_guard_times(timing))
+    GuardLink::new(settings, to_guard_timing(timing))
 }
 
-pub(super) fn to_guard_times(timing: &Timing) -> GuardTiming {
+pub(super) fn to_guard_timing(timing: &Timing) -> GuardTiming {
     GuardTiming {
         last_resort_margin: timing.watchdog,
         stop_margin: timing.watchdog_with_drift(),
         stop_budget: timing.stop_budget,
-        response_timeout: GUARD_RESPONSE_TIMEOUT.max(timing.renew_interval * 2),
+        response_timeout: MIN_GUARD_RESPONSE_TIMEOUT.max(timing.renew_interval * 2),
     }
 }
 

@@ -14,14 +14,15 @@ fn is_registry_member(kind: &PartSpec) -> bool {
     matches!(kind, PartSpec::Resource(_) | PartSpec::Removed(RemovedResource::Known(_)))
 }
 
-/// A data store runs under the lease too. It is not a registry member, because only its driver can
-/// prove a demotion.
+/// A data store has a cgroup under the lease too, although it does not count as a registry member.
+/// The difference is that only the store's driver can prove a demotion.
 fn has_cgroup(kind: &PartSpec) -> bool {
     is_registry_member(kind) || matches!(kind, PartSpec::DataPrimary(_))
 }
 
 impl RunnerTask {
-    /// Also true under Pacemaker, whose units share this agent's lease and guard.
+    /// Returns true if some resource of the ticket may get a cgroup on this machine. Always true
+    /// under Pacemaker, whose systemd units use this agent's lease and guard.
     fn has_cgroups(&self, index: usize) -> bool {
         self.tickets[index].settings.part_specs.iter().any(has_cgroup)
             || self.backend.is_clustered() && !self.backend.enforces_leases()
@@ -33,8 +34,8 @@ impl RunnerTask {
         self.has_cgroups(index).then(|| self.kernel_leases.directory(&settings.name))
     }
 
-    /// Updates the lease that the kernel enforces. The last lease stays in place during an urgent
-    /// stop, and while a restarted agent has no command yet.
+    /// Updates the lease that the kernel enforces. The last lease is left to expire during an
+    /// unplanned stop, and while a restarted agent has no command for the ticket yet.
     pub(super) fn publish_kernel_lease(&mut self, index: usize) {
         let (settings, machine) = (&self.tickets[index].settings, &self.tickets[index].machine);
         if !self.has_cgroups(index) {

@@ -1,9 +1,9 @@
-//! The only state that the runner keeps across a restart: the deadline of its lease.
+//! Keeps the lease deadline in a file, so that it survives a restart of the agent.
 //!
 //! A restarted agent leaves running services alone for a while, expecting a command to run them.
-//! That grace period must not outlast the previous agent's lease, with or without a guard. The file
-//! is written at every renewal and never synced. It must survive the process but not a reboot, and
-//! the boot ID in it shows whether the machine has rebooted.
+//! That grace period must not outlast the previous agent's lease, even on a machine without a
+//! guard. The file is written at every renewal and never synced, because it need not survive a
+//! reboot. The boot ID in the file shows whether the machine has rebooted.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -14,7 +14,7 @@ use tierce_ticket::timing::Timing;
 
 use crate::backend::AgentRole;
 
-/// The digits of `u64::MAX_DURATION`. With a fixed width, each write fully overwrites the previous
+/// The number of digits in `u64::MAX`. With a fixed width, each write fully overwrites the previous
 /// one.
 const DEADLINE_DIGITS: usize = 20;
 
@@ -47,7 +47,8 @@ impl LeaseFile {
                 deadline.as_nanos(),
                 width = DEADLINE_DIGITS
             );
-            let _ = file.write_all_at(line.as_bytes(), 0); // best effort: the guard enforces it
+            // A failure is ignored, because the guard enforces the deadline as well.
+            let _ = file.write_all_at(line.as_bytes(), 0);
         }
     }
 }

@@ -19,7 +19,8 @@ pub const DEFAULT_START_TIMEOUT: Duration = Duration::from_secs(20);
 /// Also applies to probes.
 pub const DEFAULT_MONITOR_TIMEOUT: Duration = Duration::from_secs(20);
 pub const DEFAULT_MONITOR_INTERVAL: Duration = Duration::from_secs(10);
-/// After this many restarts of a resource, its next failure fails the ticket's start.
+/// After this many restarts of a resource, its next failure makes the site give up on running the
+/// ticket.
 pub const DEFAULT_MAX_RESTARTS: u32 = 3;
 
 /// Generous, because a cluster may have to finish other transitions before it starts a service.
@@ -31,8 +32,9 @@ pub const DEFAULT_HANDLER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Time for one attempt to write the DNS records; the start does not wait longer for it.
 pub const DNS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for a later attempt at Route 53. No start waits for it, and a distant or throttled API may
-/// never answer three requests within [`DNS_TIMEOUT`].
+/// The time limit for retries of a Route 53 update. It is longer than [`DNS_TIMEOUT`], because a
+/// distant or throttled API may never answer the update's three requests in that time, and because
+/// no start waits for a retry.
 pub const ROUTE53_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// A failed DNS update is repeated after this long, for as long as the ticket is held.
 pub const DNS_RETRY_INTERVAL: Duration = Duration::from_secs(2);

@@ -112,7 +112,7 @@ pub enum RunnerCommand {
     RetryStart {
         ticket: TicketId,
     },
-    /// Sets the session's deadline D, which applies to every ticket without a pinned deadline.
+    /// Sets the end of the site's lease, which applies to every ticket without a pinned deadline.
     RenewLease {
         deadline: HolderTime,
     },
@@ -161,8 +161,9 @@ pub enum RunnerEvent {
     GuardLost(String),
     /// The guard has reconnected and knows every ticket again.
     GuardRestored,
-    /// A reconciler has made these repairs, or its findings have changed.
-    Reconciled(Vec<tierce_cluster::repairs::RepairEvent>),
+    /// A reconciler has made repairs, or its findings have changed. The list of repairs is empty if
+    /// only the findings have changed.
+    ReconcilerReported(Vec<tierce_cluster::repairs::RepairEvent>),
     HistoryLine {
         ticket_name: String,
         /// Empty if the line concerns the whole ticket.
@@ -202,11 +203,13 @@ pub struct LocalTicketStatus {
     pub idle_finding: Option<Finding>,
     /// The highest term that the runner has received for this ticket.
     pub term: Term,
-    /// The sum of the timeouts along the longest chain of a planned stop.
+    /// The longest time that a planned stop can take: the sum of the stop timeouts along the
+    /// longest chain of dependent resources.
     pub stop_timeout: Duration,
-    /// In start order.
+    /// The ticket's resources, in start order.
     pub resources: Vec<ResourceView>,
-    /// One line for each active protection layer, and for each missing one ("no L2 …").
+    /// One line for the operator about each protection against running without a lease, such as the
+    /// gate or the guard. The line for a missing protection starts with "no".
     pub protection_lines: Vec<String>,
     /// The service should run, but this node or another online node has no guard that would stop
     /// it.
@@ -215,7 +218,8 @@ pub struct LocalTicketStatus {
     pub assessment: ProtectionAssessment,
     /// The stop has failed, but the lease's expiry is certain to terminate all resources.
     pub ends_with_lease: bool,
-    /// This standby has yet to probe new resources, or to stop one that it has found running.
+    /// A resource may be running here without a grant: this standby has yet to probe new resources,
+    /// or to stop one that it has found running.
     pub may_have_strays: bool,
     pub routes: Vec<RouteView>,
     /// For each name server, true if it had this site's records at the last update or query.
@@ -234,7 +238,8 @@ impl LocalTicketStatus {
 }
 
 impl RunnerView {
-    /// Describes the protection layers of a locally held ticket. A bare ticket has only L0.
+    /// Describes the protection layers of a locally held ticket. A ticket with nothing to run here
+    /// has only the agent's own timer (L0).
     pub fn protection_lines(&self, name: &str) -> Vec<String> {
         match self.tickets.get(name) {
             Some(run) => run.protection_lines.clone(),
@@ -282,9 +287,10 @@ pub enum RunnerError {
 pub struct Runner;
 
 impl Runner {
-    /// Spawns the runner on the current runtime. It first probes every resource. A resource that
-    /// runs without a command is stopped after the promise time T, or when the previous agent's
-    /// last lease ends, whichever comes first.
+    /// Spawns the runner on the current runtime. The runner first probes every resource. A resource
+    /// that is found running and gets no `Run` command is stopped after one promise duration
+    /// (`Timing::promise`), or in time for the end of the previous agent's lease if that is
+    /// earlier.
     ///
     /// # Errors
     ///
@@ -405,7 +411,7 @@ impl RunnerHandle {
     }
 
     /// Stops the runner. Running resources are left to the guard, which stops them when the lease
-    /// expires. A guard without armed tickets exits too.
+    /// expires. If the guard watches no ticket, it exits too.
     pub async fn shutdown(&self) {
         let (reply_tx, reply_rx) = oneshot::channel();
         self.send_request(RunnerRequest::Shutdown(reply_tx));

@@ -21,8 +21,6 @@ use crate::processes::{self, HANDLER_ENV_VAR, Process, ProcessOwner};
 use crate::runner::RunPhase;
 
 impl RunnerTask {
-    // ---- time ---------------------------------------------------------------------------------
-
     pub(super) fn run_due_work(&mut self, now: HolderTime) {
         while let Some((at, index)) = self.timers.first().copied()
             && now >= at
@@ -84,8 +82,6 @@ impl RunnerTask {
         }
     }
 
-    // ---- the lease ----------------------------------------------------------------------------
-
     /// Passes a new deadline to the guard, the kernel, the endpoints, the cluster and the lease
     /// file.
     pub(super) fn handle_lease_renewal(&mut self, deadline: HolderTime) {
@@ -139,7 +135,8 @@ impl RunnerTask {
         let held: Vec<_> = indices.iter().filter(is_running).map(lease).collect();
         let is_draining = |index: &&usize| self.tickets[**index].machine.is_draining();
         let draining: Vec<_> = indices.iter().filter(is_draining).map(lease).collect();
-        // One request at a time. The next renewal carries the same information.
+        // Only one request is in flight at a time. Skipping this one loses nothing, because the
+        // next renewal sends newer leases.
         if (held.is_empty() && draining.is_empty())
             || std::mem::replace(&mut self.is_extending_leases, true)
         {
@@ -184,16 +181,14 @@ impl RunnerTask {
     }
 
     /// Returns the time at which the kernel shuts a ticket's endpoints. Like the guard's last
-    /// resort, it comes one watchdog margin before the deadline D.
+    /// resort, that is one watchdog timeout (plus clock drift) before the lease ends.
     pub(super) fn endpoint_deadline(&self, index: usize) -> Option<HolderTime> {
         let deadline = self.tickets[index].pinned_deadline.or(self.lease_deadline)?;
         Some(deadline.minus(self.timing.watchdog_with_drift()))
     }
 
-    // ---- liveness (R15) -----------------------------------------------------------------------
-
-    /// Sends a round trip through the runtime and the executor. Liveness is reported only when the
-    /// probe returns.
+    /// Spawns a trivial task that calls the executor. The runner reports itself alive only when
+    /// that task has returned, so a stuck runner stops the lease renewals (R15).
     fn spawn_liveness_probe(&mut self) {
         if self.is_probing_liveness || self.mailbox.with_inbox(|inbox| inbox.has_overflowed) {
             return;
@@ -208,11 +203,10 @@ impl RunnerTask {
 
     pub(super) fn report_alive(&mut self) {
         self.is_probing_liveness = false;
-        // Never queued: an agent that leaves the channel full could not stop services either.
+        // Drop the event if the channel is full. An agent that does not read its events could not
+        // stop services either, so it must not count as alive.
         let _ = self.event_tx.try_send(RunnerEvent::Alive);
     }
-
-    // ---- processes of a ticket, for the last resort `kill` ------------------------------------
 
     fn spawn_process_scan(&mut self) {
         if self.is_scanning_processes || self.tickets_to_scan.is_empty() {
@@ -237,8 +231,6 @@ impl RunnerTask {
             }
         }
     }
-
-    // ---- readiness ----------------------------------------------------------------------------
 
     /// Includes the `BOOTH_*` variables, so that booth's handlers run unchanged.
     fn handler_env(&self, index: usize) -> BTreeMap<String, String> {
@@ -297,14 +289,12 @@ impl RunnerTask {
         }
     }
 
-    // ---- views --------------------------------------------------------------------------------
-
     pub(super) fn view(&self) -> RunnerView {
-        let mut concerns =
+        let mut all_findings =
             self.site_monitor.findings(self.tickets.iter().map(|entry| &entry.settings));
-        concerns.extend(self.removed_resource_findings());
-        self.add_uncontained_findings(&mut concerns);
-        concerns.extend(self.reconciler.findings().cloned());
+        all_findings.extend(self.removed_resource_findings());
+        self.add_uncontained_findings(&mut all_findings);
+        all_findings.extend(self.reconciler.findings().cloned());
         RunnerView {
             tickets: self
                 .index_by_name
@@ -312,7 +302,8 @@ impl RunnerTask {
                 .map(|(name, i)| (name.clone(), self.ticket_status(*i)))
                 .collect(),
             bare_ticket_count: self.bare_tickets.values().filter(|b| b.is_held).count() as u32,
-            // The nodes of a site have guards of their own.
+            // A missing local guard is no error if the site's nodes enforce the leases with their
+            // own guards.
             guard_error: self
                 .guard
                 .unavailable_reason()
@@ -320,7 +311,7 @@ impl RunnerTask {
                 .map(str::to_owned),
             cluster_object_names: self.site_monitor.cluster_object_names().to_vec(),
             samba_servers: self.site_monitor.samba_servers().clone(),
-            findings: concerns,
+            findings: all_findings,
             repair_counts: self.reconciler.repair_counts(),
             unused_tickets: self.site_monitor.tickets_matching(|state| !state.has_dependents),
             unmanaged_tickets: self
@@ -379,7 +370,7 @@ impl RunnerTask {
         let resets = self.guard.last_resort().resets_machine();
         let ends = |(part, kind): (&TrackedResource, &PartSpec)| match kind {
             _ if resource_state(part) == ResourceState::Stopped => true,
-            // The nodes have their own guards.
+            // Cluster resources depend on the nodes' guards, not on this agent's.
             PartSpec::Cluster(_) => self.site_monitor.ends_with_lease(&entry.settings.name),
             _ if !entry.machine.is_guard_armed() => false,
             PartSpec::Resource(spec) => resets || self.executor.is_contained(&spec.id),
@@ -420,7 +411,7 @@ impl RunnerTask {
         if entry.settings.plan.requires_guard {
             match self.guard.unavailable_reason() {
                 _ if entry.machine.is_guard_armed() => {
-                    lines.push(format!("L2 guard ({last_resort})"))
+                    lines.push(format!("L2 guard ({last_resort})"));
                 }
                 Some(reason) => lines.push(format!("no L2 guard: {reason}")),
                 None => lines.push("no L2 guard: not armed yet".to_owned()),

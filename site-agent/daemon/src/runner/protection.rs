@@ -1,4 +1,5 @@
-//! Keeps the inputs of each ticket's [`ProtectionAssessment`] up to date (C5).
+//! Assesses whether each ticket's resources are certain to stop when the lease ends (C5), and keeps
+//! the inputs of that [`ProtectionAssessment`] up to date.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -15,12 +16,12 @@ use super::settings::PartSpec;
 
 #[derive(Default)]
 pub(super) struct ProtectionInputs {
-    /// From the latest reload. Unlike other settings, an accepted risk takes effect while the
-    /// ticket runs.
+    /// The ticket configurations from the latest reload. They are kept apart from the ticket's
+    /// settings, because `accept-uncontained` takes effect at once and not at the next start.
     pub(super) ticket_configs: HashMap<String, TicketConfig>,
-    /// The ledger decides takeovers, so its policies override those of the file.
+    /// Takeovers follow the ledger, so these policies override those in agent.toml.
     pub(super) ledger_policies: BTreeMap<TicketId, TakeoverPolicy>,
-    /// The resources in force under each ticket, as of their last action.
+    /// The containment of each ticket's resources as of their last action, by ticket name.
     resources: HashMap<String, Vec<Resource>>,
 }
 
@@ -64,19 +65,22 @@ impl RunnerTask {
         ProtectionAssessment { policy, inventory }
     }
 
-    /// Does nothing before the first readiness report, which must wait for the ledger's tickets.
+    /// Reports a changed readiness. Never sends the first report, because that must wait until the
+    /// ledger's tickets are known.
     pub(super) fn refresh_readiness(&mut self) {
         if self.reported_readiness.is_some() {
             self.report_readiness();
         }
     }
 
-    /// Adds a finding for each ticket whose uncontained resources need a choice by the operator
-    /// (C5). It replaces the configuration findings of individual nodes for that ticket.
+    /// Adds a finding for each ticket with uncontained resources for which the operator has neither
+    /// configured a safeguard nor accepted the risk (C5). That finding replaces the nodes' own
+    /// configuration findings for the ticket.
     pub(super) fn add_uncontained_findings(&self, findings: &mut Vec<Finding>) {
         for entry in &self.tickets {
             let mut assessment = self.assess_protection(entry);
-            // A standby stops adopted resources itself. Advising a revoke would only stop the
+            // At a standby, ignore resources that were started outside Tierce, because the runner
+            // stops them anyway. The finding would advise a revoke, which would only stop the
             // holder's service.
             if !entry.machine.should_run() {
                 let adopted = Containment::Uncontained(UncontainedReason::Adopted);

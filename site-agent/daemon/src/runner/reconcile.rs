@@ -41,6 +41,6 @@ impl RunnerTask {
         }
         let site = &self.options.config.site;
         let events = repairs.iter().map(|repair| RepairEvent::new(site, repair)).collect();
-        self.queue_event(RunnerEvent::Reconciled(events));
+        self.queue_event(RunnerEvent::ReconcilerReported(events));
     }
 }

@@ -1,7 +1,8 @@
 //! Stops resources that an earlier agent started and that are no longer configured.
 //!
-//! The agent stops them at startup. A resource whose stop is slow or fails becomes a part of its
-//! ticket. So the site keeps that ticket until the stop succeeds, and a standby repeats the stop.
+//! The agent stops them at startup. If such a stop is slow or fails, the resource is added to its
+//! ticket's state machine. A holder then cannot release the ticket until the stop succeeds, and a
+//! standby repeats the stop.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +46,8 @@ impl RemovedResource {
         }
     }
 
-    /// Only a stop has an effect, so the ticket's other resources keep running.
+    /// Only a stop acts on the removed resource. A start reports success without starting anything,
+    /// so that the ticket's other resources can run.
     pub(super) async fn run_action(
         &self,
         executor: &Executor,
@@ -54,8 +56,8 @@ impl RemovedResource {
     ) -> ResourceActionResult {
         let reason = match (action, self) {
             (Action::Start, Self::Known(spec)) if self.may_be_running(executor) => {
-                // The monitor queues behind the pending stop, so a renamed service never runs
-                // twice.
+                // The monitor serves only to wait for the stop that is still in progress. A renamed
+                // resource would otherwise start while it still runs under its old name.
                 executor.run(spec, executor::Action::Monitor, context).await;
                 return ResourceActionResult::Ok;
             }
@@ -105,10 +107,11 @@ pub(super) fn find_removed(
 }
 
 impl RunnerTask {
-    /// Must run before the machines' first effects are carried out, because it replaces machines.
+    /// Call this before any effect of the tickets' state machines is executed, because it may
+    /// replace those state machines.
     pub(super) async fn stop_removed_resources(&mut self) {
         let (started, mut unreadable) = self.executor.list_started_resources();
-        // The probe of a configured resource reports its own unreadable record.
+        // Skip the unreadable records of configured resources, because their probes report them.
         let configured = self.tickets.iter().flat_map(|entry| &entry.settings.part_specs);
         unreadable.retain(|record| !configured.clone().any(|w| record.path.ends_with(w.id())));
         let tickets: BTreeSet<_> =

@@ -1,4 +1,5 @@
-//! Treats the root file system as a ticket's dependent. Only a reboot can stop it.
+//! Treats the root file system as a resource of the root ticket. A start allows the mount, and only
+//! a reboot can stop it.
 
 use tierce_enforcement::runner::{Action, ResourceActionResult};
 

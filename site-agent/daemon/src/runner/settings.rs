@@ -28,7 +28,7 @@ pub(crate) enum LeaseLossAction {
     Freeze,
 }
 
-/// One unit that a ticket's state machine starts, monitors and stops.
+/// One part of a ticket's service, which the ticket's state machine starts, monitors and stops.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum PartSpec {
     /// This site's copy of the ticket's data, in the role of the primary.
@@ -68,11 +68,12 @@ impl PartSpec {
 pub(crate) struct TicketSettings {
     pub(crate) name: String,
     pub(crate) plan: TicketRunPlan,
-    /// In the same order as the parts of `plan`.
+    /// In the same order as `plan.resources`.
     pub(crate) part_specs: Vec<PartSpec>,
-    /// The ids of the resources whose start timeout the operator has set.
-    pub(crate) explicit_start_timeouts: Vec<String>,
-    /// Includes the copies at other sites.
+    /// These resources keep their configured start timeout. For the others, the default is raised
+    /// to the timeout of the systemd unit.
+    pub(crate) ids_with_explicit_start_timeout: Vec<String>,
+    /// All configured copies of the ticket's data, including those at other sites.
     pub(crate) copies: Vec<CopyName>,
     pub(crate) loss_action: LeaseLossAction,
     pub(crate) readiness_handlers: Vec<GateConfig>,
@@ -114,7 +115,7 @@ impl TicketSettings {
             name: name.to_owned(),
             plan: TicketRunPlan::default(),
             part_specs: Vec::new(),
-            explicit_start_timeouts: Vec::new(),
+            ids_with_explicit_start_timeout: Vec::new(),
             copies: Vec::new(),
             loss_action: LeaseLossAction::Stop,
             readiness_handlers: Vec::new(),
@@ -136,7 +137,8 @@ impl TicketSettings {
         let ticket_budget = ticket.stop_budget.map_or(timing.stop_budget, Duration::from);
         let stop_budget = ticket_budget.min(timing.stop_budget);
         let loss = match ticket.loss_policy {
-            // A cluster stays guarded: the agent renews its lease by itself.
+            // With a cluster, `freeze` is treated as `Stop`. The agent implements the freeze by
+            // renewing the cluster's lease without the voters.
             LossPolicy::Freeze if cluster.is_none() => LeaseLossAction::Freeze,
             LossPolicy::Fence => LeaseLossAction::Fence,
             _ => LeaseLossAction::Stop,
@@ -147,7 +149,7 @@ impl TicketSettings {
             match build_resource_spec(resource) {
                 Ok(spec) => specs.push(PartSpec::Resource(spec)),
                 Err(error) => {
-                    start_blocker = start_blocker.or(Some(format!("{}: {error}", resource.id)))
+                    start_blocker = start_blocker.or(Some(format!("{}: {error}", resource.id)));
                 }
             }
         }
@@ -160,12 +162,13 @@ impl TicketSettings {
         let routes = ticket.routes();
         let has_endpoints = ticket.has_endpoint();
         let has_dependents = !specs.is_empty() || ticket.data.is_some() || ticket.address.is_some();
-        // Tierce's own nodes have their own guards, but Pacemaker would keep running after the
-        // lease.
+        // Pacemaker needs this agent's guard, because it would keep resources running after the
+        // lease has ended. Tierce's own nodes have their own guards.
         let cluster_needs_guard = cluster.is_some() && !backend.enforces_leases();
         let parts = if specs.is_empty() { &[][..] } else { &ticket.resources[..] };
         let mut parts: Vec<ResourceRunPlan> = parts.iter().map(resource_plan).collect();
-        // A cluster runs the primary as one of its resources.
+        // Only a single machine promotes the data itself. A cluster runs the primary as one of its
+        // resources.
         if let Some(data) = ticket.data.as_ref().filter(|_| cluster.is_none()) {
             specs.insert(0, PartSpec::DataPrimary(data.clone()));
             parts.insert(0, primary_plan(data, stop_budget));
@@ -180,7 +183,7 @@ impl TicketSettings {
         }
         let explicit = ticket.resources.iter().filter(|r| r.stop_timeout.is_some());
         let plan = TicketRunPlan {
-            explicit_stop_timeouts: explicit.map(|r| r.id.clone()).collect(),
+            resources_with_explicit_stop_timeout: explicit.map(|r| r.id.clone()).collect(),
             resources: parts,
             has_endpoints,
             requires_guard: has_guard
@@ -193,7 +196,7 @@ impl TicketSettings {
             name: ticket.name.clone(),
             plan,
             part_specs: specs,
-            explicit_start_timeouts: ticket
+            ids_with_explicit_start_timeout: ticket
                 .resources
                 .iter()
                 .filter_map(|r| r.start_timeout.and(Some(r.id.clone())))
@@ -245,7 +248,8 @@ fn primary_plan(data: &DataConfig, stop_budget: Duration) -> ResourceRunPlan {
     ResourceRunPlan {
         name: "the primary".to_owned(),
         start_timeout: data.start_timeout.map_or(limits::DEFAULT_PROMOTE_TIMEOUT, Duration::from),
-        // Without the registry, a slow demotion would not notice that its lease is expiring.
+        // Without the containment registry, a slow demotion cannot see that its lease is expiring,
+        // so it gets only the stop budget.
         stop_timeout: if Registry::is_available() { data.demote_timeout() } else { stop_budget },
         monitor_timeout: limits::DEFAULT_MONITOR_TIMEOUT,
         monitor_interval: Some(limits::PRIMARY_MONITOR_INTERVAL),
@@ -260,7 +264,7 @@ fn cluster_plan() -> ResourceRunPlan {
         start_timeout: limits::CLUSTER_START_TIMEOUT,
         stop_timeout: DEFAULT_STOP_TIMEOUT,
         monitor_timeout: limits::DEFAULT_MONITOR_TIMEOUT,
-        monitor_interval: None, // the cluster already responds to each lease renewal
+        monitor_interval: None, // `SiteMonitor` polls the cluster instead
         max_restarts: limits::DEFAULT_MAX_RESTARTS,
         is_cluster: true,
     }
@@ -280,11 +284,12 @@ fn root_fs_plan(stop_budget: Duration) -> ResourceRunPlan {
 
 /// The agent and `stop-ticket` lock this file while they act on a ticket. For the root user it is
 /// in `/run`, because a stop must not wait for a frozen disk.
-pub(crate) fn lock_path(settings: &ExecutorSettings, ticket: &str) -> PathBuf {
+pub(crate) fn ticket_lock_path(settings: &ExecutorSettings, ticket: &str) -> PathBuf {
     settings.agent_state_dir.join(format!("tierce-{}.lock", ticket.replace('/', "%")))
 }
 
-/// The guard's stop command holds this lock while it runs, with or without [`lock_path`].
+/// The guard's stop command locks this file for as long as it runs. The agent tests the lock to
+/// learn whether a failed stop has collided with that command and should be retried.
 pub(crate) fn emergency_lock_path(settings: &ExecutorSettings, ticket: &str) -> PathBuf {
-    lock_path(settings, ticket).with_added_extension("emergency")
+    ticket_lock_path(settings, ticket).with_added_extension("emergency")
 }

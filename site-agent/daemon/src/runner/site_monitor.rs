@@ -22,7 +22,7 @@ use super::limits::CLUSTER_POLL_INTERVAL;
 use super::settings::TicketSettings;
 use crate::backend::pacemaker::followers::PublishedTicket;
 use crate::backend::{
-    AgentRole, BackendError, Correction, ServiceState, SiteBackend, SiteObservation,
+    AgentRole, BackendError, CorrectiveAction, ServiceState, SiteBackend, SiteObservation,
     UnusedTicketPolicy,
 };
 
@@ -30,7 +30,8 @@ pub(super) struct SiteMonitor {
     backend: Arc<dyn SiteBackend>,
     site: String,
     observation: SiteObservation,
-    /// The start of the poll that produced `observation`, which is at least this recent.
+    /// When the poll that produced `observation` began. The observation reflects all changes before
+    /// this time.
     observed_at: HolderTime,
     poll_started_at: HolderTime,
     is_polling: bool,
@@ -101,8 +102,8 @@ impl SiteMonitor {
             .or_else(revoked)
     }
 
-    /// Returns a finding unless exactly one resource promotes the ticket's data and a node with a
-    /// copy is in service.
+    /// For a ticket with data copies on this site's nodes, returns a finding unless exactly one
+    /// resource promotes the data and a node with a copy is in service.
     fn promotion_finding(
         &self,
         TicketSettings { name, copies, .. }: &TicketSettings,
@@ -198,7 +199,8 @@ impl SiteMonitor {
     /// depends on the ticket.
     pub(super) fn blocked_reason(&self, settings: &TicketSettings) -> Option<String> {
         let ticket = &settings.name;
-        // A missing resource does not block: a grant may follow its creation at once.
+        // A missing primary resource does not block a grant, because an operator may have created
+        // it since the last poll.
         let has_resource = self.observation.primary_counts.get(ticket) == Some(&1);
         if let Some(Finding { text, remedy, .. }) =
             self.promotion_finding(settings).filter(|_| has_resource)
@@ -297,7 +299,7 @@ impl RunnerTask {
                 let mut repairs = observation.repairs.clone();
                 repairs.retain(|event| !self.site_monitor.observation.repairs.contains(event));
                 if !repairs.is_empty() {
-                    self.queue_event(super::RunnerEvent::Reconciled(repairs));
+                    self.queue_event(super::RunnerEvent::ReconcilerReported(repairs));
                 }
                 (self.site_monitor.observation, self.site_monitor.observed_at) =
                     (observation, self.site_monitor.poll_started_at);
@@ -342,15 +344,15 @@ impl RunnerTask {
         }
         match entry.machine.phase() {
             RunPhase::Running => match self.backend.correction_for_running_ticket(&state) {
-                Some(Correction::GiveUp(reason)) => {
-                    self.step_machine(now, index, Input::AbandonStart(reason))
+                Some(CorrectiveAction::GiveUp(reason)) => {
+                    self.step_machine(now, index, Input::AbandonStart(reason));
                 }
-                Some(Correction::GiveUpIfBlocked) => {
+                Some(CorrectiveAction::GiveUpIfBlocked) => {
                     if let Some(reason) = self.site_monitor.blocked_reason(&entry.settings) {
                         self.step_machine(now, index, Input::AbandonStart(reason));
                     }
                 }
-                Some(Correction::Reprobe(note)) => {
+                Some(CorrectiveAction::Reprobe(note)) => {
                     if let Some(note) = note {
                         self.report_warning(index, &note);
                     }

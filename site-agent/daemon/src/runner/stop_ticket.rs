@@ -19,12 +19,12 @@ use nix::unistd::Pid;
 use tierce_config::Config;
 use tierce_executor::emergency::EmergencyStop;
 use tierce_executor::record::ResourceRecord;
-use tierce_executor::{Executor, ResourceSpec, file_lock, tag};
+use tierce_executor::{Executor, ResourceSpec, lock_with_timeout, tag};
 use tierce_ticket::data::CopyStep;
 
 use super::endpoints::Endpoints;
 use super::limits::LOCK_TIMEOUT;
-use super::settings::{PartSpec, TicketSettings, emergency_lock_path, lock_path};
+use super::settings::{PartSpec, TicketSettings, emergency_lock_path, ticket_lock_path};
 use crate::backend;
 use crate::data::driver::DataDriver;
 use crate::processes::{self, ProcessOwner, executor_settings};
@@ -41,7 +41,7 @@ pub enum StopTicketError {
     #[error("{component} of ticket {ticket:?} may still run: {reason}; the guard keeps trying")]
     MayStillRun {
         ticket: String,
-        /// A part of the ticket, or its service address.
+        /// The id of what may still run, or a phrase such as "the service address".
         component: String,
         reason: String,
     },
@@ -80,14 +80,15 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     };
 
     let mut endpoints = Endpoints::new(config);
-    // Shut only the node's own data plane. The agent's sessions and sockets are not ours.
+    // Shut only the gate and the address. Routes and DNS are left out, because the sessions with
+    // routers and name servers belong to the agent's process.
     let local = TicketSettings { routes: Vec::new(), dns: None, ..settings.clone() };
     endpoints.prepare(&local);
     let shut_result = endpoints.shut(&local);
     super::trial::abort_running_trial(config);
     let _emergency_lock =
         lock_with_timeout(&emergency_lock_path(executor.settings(), name), Duration::ZERO).await;
-    let _lock = lock_with_timeout(&lock_path(executor.settings(), name), LOCK_TIMEOUT).await;
+    let _lock = lock_with_timeout(&ticket_lock_path(executor.settings(), name), LOCK_TIMEOUT).await;
 
     let has_tagged_resources = tag::needs_process_scan(executor.settings(), name);
     let mut env = ProcessOwner::from_config(config).ticket_env(name);
@@ -104,10 +105,10 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     for (kind, plan) in settings.part_specs.iter().zip(&settings.plan.resources).rev() {
         match kind {
             PartSpec::Resource(spec) => {
-                stop.stop(record(spec, plan.stop_timeout.min(budget))).await
+                stop.stop(record(spec, plan.stop_timeout.min(budget))).await;
             }
-            // Fail even before the mount, because a frozen agent may still allow it when it
-            // resumes.
+            // Fail even if root is not mounted yet, because a frozen agent may still allow the
+            // mount when it resumes.
             PartSpec::RootFs => {
                 return Err(may_still_run(
                     kind.id(),
@@ -130,8 +131,9 @@ pub async fn stop_ticket(config: &Config, name: &str) -> Result<(), StopTicketEr
     for spec in &removed {
         stop.stop(record(spec, timing.stop_budget)).await;
     }
-    // A store may have writes only in its memory (D7). A promotion that was under way may have
-    // overtaken the demotion, so the store is demoted once more.
+    // Kill the leftover processes, but spare a demoted in-memory store, whose writes may exist
+    // nowhere else (D7). A spared store is demoted once more, because a promotion that was under
+    // way may have finished after the first demotion. If that fails, the store is killed too.
     let data = config.ticket(name).and_then(|ticket| ticket.data.as_ref());
     let demoted = data.filter(|_| demotion_error.is_none());
     if (demotion_error.is_some() || has_tagged_resources)

@@ -1,5 +1,7 @@
-//! The agent's side of a trial start (`tierce drill run rehearse`): it starts a ticket's parts as
-//! the runner does, and it lets the runner end a trial. The caller isolates them first.
+//! The agent's side of a trial start (`tierce drill run rehearse`).
+//!
+//! This module starts a ticket's data store and resources as the runner would, inside an isolation
+//! that the caller has set up. It also lets the runner abort a trial before a real start or stop.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -29,7 +31,8 @@ use crate::processes::{HANDLER_ENV_VAR, ProcessOwner};
 /// Applies to taking the snapshot, and again to replaying its log.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_hours(24);
 
-/// OCF agents that cannot run in a trial, grouped by the requirement that the isolation lacks.
+/// OCF agents that cannot run in a trial, grouped by what they need from outside the trial's
+/// isolation.
 const UNSUPPORTED_AGENTS: [(&str, &[&str]); 3] = [
     ("the real network", &["IPaddr", "IPaddr2", "IPv6addr", "IPsrcaddr", "Route", "SendArp"]),
     ("a real disk", &["Filesystem", "LVM", "LVM-activate", "Raid1", "ZFS", "drbd", "iscsi"]),
@@ -52,14 +55,15 @@ fn whole_file_write_lock() -> libc::flock {
 /// # Errors
 ///
 /// Fails if the lock file cannot be opened, or another trial holds the lock.
-pub fn register(config: &Config) -> io::Result<File> {
+pub fn register_trial_process(config: &Config) -> io::Result<File> {
     let file = File::options().create(true).append(true).mode(0o600).open(lock_path(config))?;
     fcntl(&file, FcntlArg::F_SETLK(&whole_file_write_lock()))?;
     Ok(file)
 }
 
-/// Sends SIGTERM to the trial, if one runs, and does not wait. A resource agent could mistake the
-/// trial's processes for its own, and the trial uses memory and disks that a real start needs.
+/// Sends SIGTERM to the running trial, if any, and does not wait. A trial must give way to the real
+/// service: a resource agent could mistake the trial's processes for its own, and the trial uses
+/// memory and disk space.
 pub(super) fn abort_running_trial(config: &Config) {
     let mut lock = whole_file_write_lock();
     let Ok(file) = File::open(lock_path(config)) else { return };
@@ -71,7 +75,7 @@ pub(super) fn abort_running_trial(config: &Config) {
 
 #[derive(Debug, thiserror::Error)]
 pub enum TrialError {
-    /// The ticket's settings forbid any start, for this reason.
+    /// The ticket's settings forbid any start. The string is the reason.
     #[error("{0}")]
     StartForbidden(String),
     #[error("the ticket has no resource {0} to skip")]
@@ -101,11 +105,12 @@ impl From<DriverError> for TrialError {
     }
 }
 
-/// The parts of a ticket, divided into those that can start in isolation and those that cannot.
+/// The data store and the resources of a ticket that a trial starts, and the resources that it
+/// skips.
 #[derive(Debug)]
 pub struct Trial {
     pub data: Option<TrialData>,
-    /// In start order.
+    /// The resources that the trial starts, in start order.
     pub resources: Vec<TrialResource>,
     /// Each entry has the form `id (reason)`.
     pub skipped_resources: Vec<String>,
@@ -164,7 +169,7 @@ impl Trial {
                     };
                     match reason {
                         Some(reason) => {
-                            trial.skipped_resources.push(format!("{} ({reason})", spec.id))
+                            trial.skipped_resources.push(format!("{} ({reason})", spec.id));
                         }
                         None => trial.resources.push(TrialResource {
                             spec: spec.clone(),
@@ -200,7 +205,8 @@ fn unmet_requirement(spec: &ResourceSpec, settings: &Settings) -> Option<&'stati
     }
 }
 
-/// The data of a trial. Only [`Self::snapshot`] may run outside of the isolation.
+/// The data store of a trial. Call every method except [`Self::snapshot`] only inside the trial's
+/// isolation, because outside it they would act on the real store.
 #[derive(Debug)]
 pub struct TrialData {
     driver: DataDriver,
@@ -237,7 +243,7 @@ impl TrialData {
             match observation.role {
                 CopyRole::Standby => return Ok(observation),
                 CopyRole::Starting if Instant::now() < deadline => {
-                    sleep(COPY_FAST_POLL_INTERVAL).await
+                    sleep(COPY_FAST_POLL_INTERVAL).await;
                 }
                 role => return Err(TrialError::WrongRole(role, "standby")),
             }
@@ -277,7 +283,8 @@ impl TrialData {
     }
 }
 
-/// A resource of a trial. It must run only inside of the isolation.
+/// A resource of a trial. Run its actions only inside the trial's isolation, because they start the
+/// real service's program without a ticket.
 #[derive(Debug)]
 pub struct TrialResource {
     spec: ResourceSpec,

@@ -16,7 +16,8 @@ pub use tierce_cluster::observation::samba::SambaPaths;
 /// The digest of a section without items: the first four bytes of the SHA-256 of no input.
 pub const EMPTY_DIGEST: u32 = 0xe3b0_c442;
 
-/// Samba's files cannot be read. No variant has a program's output, which may hold secrets.
+/// A failure to read Samba's files. No variant contains a program's output, because that may hold
+/// secrets and the error is published in the ledger.
 #[derive(Debug, thiserror::Error)]
 enum ReadError {
     #[error("{}: {source}", path.display())]
@@ -134,7 +135,8 @@ pub fn differing_sections(ours: &[u32], theirs: &[u32]) -> Vec<&'static DigestSe
     pairs.filter(|(_, (ours, theirs))| ours != theirs).map(|(part, _)| part).collect()
 }
 
-/// Returns true if the site's node has no SID, because Samba has never run there.
+/// Returns true if the digests show no Samba SID, which means that Samba has never run on the
+/// reporting node.
 pub fn lacks_sid(digests: &[u32]) -> bool {
     DIGEST_SECTIONS
         .iter()

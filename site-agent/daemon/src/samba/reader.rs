@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use tierce_cluster::observation::samba::SambaPaths;
-use tierce_sys::process::Runner;
+use tierce_sys::process::ProgramRunner;
 use tierce_ticket::report::SambaReport;
 use tokio::task::{JoinHandle, spawn_blocking};
 
@@ -58,7 +58,8 @@ impl DigestReader {
 }
 
 fn read_digests(server: &SambaPaths, scratch_dir: &Path) -> Result<Vec<u32>, ReadError> {
-    // With these options, `include = registry` finds an empty registry at every site.
+    // testparm gets a scratch state directory and no clustering, so that `include = registry` finds
+    // an empty registry at every site, whether or not CTDB runs there.
     fs::create_dir_all(scratch_dir)
         .map_err(|source| ReadError::ScratchDir { path: scratch_dir.to_owned(), source })?;
     let state = format!("--option=state directory={}", scratch_dir.display());
@@ -87,7 +88,7 @@ fn find_database_file(dir: &Path, name: &str) -> Option<PathBuf> {
 }
 
 fn run_tool(program: &'static str, args: &[&str], file: &Path) -> Result<String, ReadError> {
-    let runner = Runner::new(Duration::from_secs(20));
+    let runner = ProgramRunner::new(Duration::from_secs(20));
     match runner.blocking_output(Command::new(program).args(args).arg(file)) {
         Ok(out) if out.status.success() => Ok(String::from_utf8_lossy(&out.stdout).into_owned()),
         Err(e) if e.kind() == ErrorKind::NotFound => Err(ReadError::NotInstalled(program)),

@@ -21,15 +21,15 @@ impl AgentSnapshot {
         data: &'a ReplicationState,
         name: &CopyName,
     ) -> Option<&'a CopyReport> {
-        let is_current =
-            self.facts.is_quorate() && self.facts.live_site_findings.contains_key(name.site());
+        let is_current = self.member_state.is_quorate()
+            && self.member_state.live_site_findings.contains_key(name.site());
         data.copies.get(name).filter(|_| is_current).map(|copy| &copy.report)
     }
 
     /// Covers only the copies at sites that may hold the ticket.
     pub(crate) fn copy_views(&self, ticket: &Ticket) -> Vec<CopyView> {
         let Some(data) = &ticket.data else { return Vec::new() };
-        let names = data.copies_at(&ticket.data_sites(&self.facts.voting_sites()));
+        let names = data.copies_at(&ticket.data_sites(&self.member_state.voting_sites()));
         names.iter().map(|name| self.copy_view(ticket, data, name)).collect()
     }
 
@@ -40,7 +40,7 @@ impl AgentSnapshot {
             "its site has no current report".clone_into(&mut view.detail);
             return view;
         };
-        let takeover_loss = ticket.takeover_loss_of_copy(name, &self.facts.voting_sites());
+        let takeover_loss = ticket.takeover_loss_of_copy(name, &self.member_state.voting_sites());
         let link = if report.streaming { "streaming" } else { "not streaming" };
         (view.state, view.detail) = match (report.role, data.lineage(name)) {
             (CopyRole::Primary, _) if data.latest_fork().is_some_and(|head| head.copy != *name) => {
@@ -105,8 +105,9 @@ impl AgentSnapshot {
         view
     }
 
-    /// Returns the synchronous copy that relays the log to the copy `name`. Commits cannot wait for
-    /// a cascaded standby, and the site can take over without that.
+    /// Returns the synchronous copy at the same site that relays the log to the copy `name`, if the
+    /// driver cascades replication. A cascaded copy is never synchronous, but that is no fault,
+    /// because its site can take over with the relaying copy.
     fn upstream_standby<'a>(
         &self,
         ticket: &Ticket,
@@ -136,7 +137,7 @@ impl AgentSnapshot {
                 .then(|| ticket_finding(ticket, Severity::Degraded, Cause::Config, text, next));
             return finding.into_iter().collect();
         };
-        let names = data.copies_at(&ticket.data_sites(&self.facts.voting_sites()));
+        let names = data.copies_at(&ticket.data_sites(&self.member_state.voting_sites()));
         let findings = names.iter().filter_map(|copy| self.copy_finding(ticket, data, copy));
         findings.chain(self.missing_primary_finding(ticket, data)).collect()
     }
@@ -227,8 +228,9 @@ impl AgentSnapshot {
                 (Cause::NoFailover, text, next)
             }
             CopyState::Lagging => {
-                let reason =
-                    ticket.takeover_loss_of_copy(copy_name, &self.facts.voting_sites()).err()?;
+                let reason = ticket
+                    .takeover_loss_of_copy(copy_name, &self.member_state.voting_sites())
+                    .err()?;
                 let text = format!("{copy_name} would not take {name} over ({detail}): {reason}");
                 (Cause::NoFailover, text, remedy!("wait, or check the link between the sites"))
             }
@@ -265,10 +267,11 @@ impl AgentSnapshot {
     /// Returns the command that grants a free ticket to the live site that would lose the least
     /// data.
     pub(super) fn lossy_grant_remedy(&self, ticket: &Ticket) -> Option<Remedy> {
-        let sites = self.facts.voting_sites();
+        let sites = self.member_state.voting_sites();
         let loss_amount =
             |site: &MemberName| ticket.takeover_loss_at_site(site, &sites).err()?.loss_to_accept();
-        let alive = sites.iter().filter(|site| self.facts.live_site_findings.contains_key(*site));
+        let alive =
+            sites.iter().filter(|site| self.member_state.live_site_findings.contains_key(*site));
         // Prefer the last primary on a tie: if the losses are unknown, it probably has the most
         // data.
         let head = ticket.data.as_ref()?.latest_fork();
@@ -285,7 +288,10 @@ impl AgentSnapshot {
         ticket: &Ticket,
         holder: &MemberName,
     ) -> Option<Remedy> {
-        ticket.takeover_loss_at_site(holder, &self.facts.voting_sites()).err()?.loss_to_accept()?;
+        ticket
+            .takeover_loss_at_site(holder, &self.member_state.voting_sites())
+            .err()?
+            .loss_to_accept()?;
         let name = &ticket.name;
         Some(remedy!(
             "revoke the ticket, then read the status again: {}",
@@ -297,7 +303,7 @@ impl AgentSnapshot {
     /// has no data.
     pub(super) fn describe_data_loss(&self, ticket: &Ticket, to: &MemberName) -> Option<String> {
         ticket.data.as_ref()?;
-        let loss = match ticket.takeover_loss_at_site(to, &self.facts.voting_sites()) {
+        let loss = match ticket.takeover_loss_at_site(to, &self.member_state.voting_sites()) {
             Ok(Some(loss))
             | Err(
                 PromotionBlocker::TooFarBehind { loss, .. }

@@ -1,7 +1,8 @@
 //! Derives the status findings, worst first, each with a remedy. docs/status.md lists them.
 //!
-//! *Critical* means that clients get no answer. *Degraded* means that they do, and something is
-//! missing. A finding names sites and never says "here", so it reads the same at every site.
+//! *Critical* means that clients get no answer. *Degraded* means that they do, but some redundancy
+//! or protection is missing. A finding names sites and never says "here", so it reads the same at
+//! every site.
 
 use std::collections::BTreeSet;
 
@@ -62,10 +63,10 @@ impl AgentSnapshot {
     /// All findings about the cluster and these tickets, worst first.
     pub(crate) fn findings(&self, tickets: &[&Ticket]) -> Vec<Finding> {
         let mut findings = Vec::new();
-        if self.facts.is_quorate() {
+        if self.member_state.is_quorate() {
             findings.extend(self.member_findings());
             findings.extend(self.unconfigured_ticket_findings(tickets));
-            let sites = self.facts.voting_sites();
+            let sites = self.member_state.voting_sites();
             for ticket in tickets {
                 findings.extend(self.service_finding(ticket));
                 findings.extend(divergence_finding(ticket));
@@ -86,7 +87,7 @@ impl AgentSnapshot {
 
     /// Without a majority, a site can only report on the services that it runs itself.
     fn findings_without_majority(&self, tickets: &[&Ticket]) -> Vec<Finding> {
-        let facts = &self.facts;
+        let facts = &self.member_state;
         let local_finding = |ticket: &&Ticket| {
             let (fault, is_frozen) = (
                 self.current_fault(ticket, &facts.local_name),
@@ -108,8 +109,8 @@ impl AgentSnapshot {
                         remedy,
                     ))
                 }
-                // An isolated site does not restart the service, because the other site may have
-                // forced a grant.
+                // Advise a forced grant or a restored majority, because an isolated site does not
+                // restart the service by itself: the other site may have forced a grant.
                 RunPhase::Failed if is_frozen => {
                     let mut finding = self.fault_finding(ticket, &facts.local_name, &fault?);
                     finding.remedy = match facts
@@ -141,11 +142,9 @@ impl AgentSnapshot {
     }
 
     pub(super) fn no_majority_finding(&self, severity: Severity) -> Finding {
-        let text = format!("no majority is reached: {}", self.facts.no_quorum_reason());
-        Finding::new(severity, Cause::NoMajority, text, no_majority_remedy(&self.facts))
+        let text = format!("no majority is reached: {}", self.member_state.no_quorum_reason());
+        Finding::new(severity, Cause::NoMajority, text, no_majority_remedy(&self.member_state))
     }
-
-    // ----- the service ---------------------------------------------------------------------
 
     /// Reports an outage or impairment of the ticket's service as clients would notice it.
     fn service_finding(&self, ticket: &Ticket) -> Option<Finding> {
@@ -166,14 +165,14 @@ impl AgentSnapshot {
     }
 
     pub(super) fn free_ticket_finding(&self, ticket: &Ticket) -> Option<Finding> {
-        let Ownership::Free { reason: because, needs_holder: wanted, .. } = &ticket.ownership
+        let Ownership::Free { reason: free_reason, needs_holder: wanted, .. } = &ticket.ownership
         else {
             return None;
         };
-        let (summary, name) = (self.summarize_free(ticket, because, *wanted), &ticket.name);
+        let (summary, name) = (self.summarize_free(ticket, free_reason, *wanted), &ticket.name);
         if let Some(site) = self
             .frozen_site(ticket)
-            .filter(|site| !self.facts.live_site_findings.contains_key(*site))
+            .filter(|site| !self.member_state.live_site_findings.contains_key(*site))
         {
             let text = format!("{name} may still run at {site}, which does not answer");
             return Some(ticket_finding(ticket, Unknown, Cause::NoTicket, text, summary.remedy));
@@ -191,17 +190,18 @@ impl AgentSnapshot {
     /// Returns the site that has lost the ticket but may still run its service, under loss policy
     /// `freeze`.
     pub(super) fn frozen_site<'a>(&self, ticket: &'a Ticket) -> Option<&'a MemberName> {
-        let Ownership::Free { reason: because, .. } = &ticket.ownership else { return None };
-        let FreeReason::Lost { site, proof: Proof::Lapsed, .. } = because else { return None };
-        (ticket.policy.on_loss == LossPolicy::Freeze && self.facts.voting_sites().contains(site))
-            .then_some(site)
+        let Ownership::Free { reason: free_reason, .. } = &ticket.ownership else { return None };
+        let FreeReason::Lost { site, proof: Proof::Lapsed, .. } = free_reason else { return None };
+        (ticket.policy.on_loss == LossPolicy::Freeze
+            && self.member_state.voting_sites().contains(site))
+        .then_some(site)
     }
 
-    /// After a forced grant in a pair of sites, only forced tickets start until the other site
-    /// rejoins.
+    /// Reports a ticket that is stuck after a forced grant in a cluster of two sites. Until the
+    /// other site rejoins, only tickets that an operator has forced may start.
     fn unforced_ticket_finding(&self, ticket: &Ticket) -> Option<Finding> {
         let Ownership::Held { site, proof, .. } = &ticket.ownership else { return None };
-        let (other, name) = (self.facts.left_behind_site()?, &ticket.name);
+        let (other, name) = (self.member_state.left_behind_site()?, &ticket.name);
         if site == other {
             let text = format!("{name} may still run at {site}, which has not rejoined");
             return Some(ticket_finding(
@@ -227,8 +227,8 @@ impl AgentSnapshot {
     }
 
     pub(super) fn force_grant_remedy(&self, ticket: &Ticket, other: &MemberName) -> Remedy {
-        let (name, me) = (&ticket.name, &self.facts.local_name);
-        remedy!("if {other} does not run it: {}", Tierce::TicketsGrantForce(&name, &me))
+        let (name, local_site) = (&ticket.name, &self.member_state.local_name);
+        remedy!("if {other} does not run it: {}", Tierce::TicketsGrantForce(&name, &local_site))
     }
 
     /// Reports the holder's fault. Faults from terms other than `term` are ignored.
@@ -243,8 +243,9 @@ impl AgentSnapshot {
         }
         let fault = self.current_fault(ticket, site).filter(|fault| fault.term() == Some(term));
         let is_starting = fault.as_ref().is_some_and(|fault| fault.cause == Cause::Starting);
-        let is_remote = *site != self.facts.local_name;
-        // The result of a start arrives before the fault is brought up to date.
+        let is_remote = *site != self.member_state.local_name;
+        // The start report overrides the fault, because a site publishes the result of a start
+        // before it updates its fault.
         let fault = match ticket
             .start_report(site)
             .filter(|report| report.term == term)
@@ -270,15 +271,17 @@ impl AgentSnapshot {
     }
 
     pub(super) fn no_resources_reason(&self, ticket: &Ticket, site: &MemberName) -> Option<String> {
-        capabilities::missing_resource_reason(self.facts.registry.as_ref()?, ticket, site)
+        capabilities::missing_resource_reason(self.member_state.registry.as_ref()?, ticket, site)
     }
 
     /// Ignores the published fault of a site without a session, because it is stale.
     pub(super) fn current_fault(&self, ticket: &Ticket, site: &MemberName) -> Option<Fault> {
-        if *site == self.facts.local_name {
+        if *site == self.member_state.local_name {
             return self.local.faults.get(ticket.name.as_str()).cloned();
         }
-        ticket.reported_fault(site).filter(|_| self.facts.live_site_findings.contains_key(site))
+        ticket
+            .reported_fault(site)
+            .filter(|_| self.member_state.live_site_findings.contains_key(site))
     }
 
     fn fault_finding(&self, ticket: &Ticket, site: &MemberName, fault: &Fault) -> Finding {
@@ -342,15 +345,14 @@ impl AgentSnapshot {
         ticket_finding(ticket, severity, fault.cause, text, remedy)
     }
 
-    // ----- failover readiness --------------------------------------------------------------
-
     /// Reports stray resources at `site`, or a reason that it could not take over. Returns `None`
     /// for the holder.
     pub(super) fn standby_finding(&self, ticket: &Ticket, site: &MemberName) -> Option<Finding> {
         if ticket.holder().is_some_and(|grant| grant.site == site) {
             return None;
         }
-        // The first probes of a new agent only delay a grant.
+        // At a standby, `Starting` means that the first probes are still running. That only delays
+        // a grant, so it is no finding.
         let fault = self.current_fault(ticket, site).filter(|fault| fault.cause != Cause::Starting);
         let may_be_running = |f: &&Fault| matches!(f.cause, Cause::StopFailed | Cause::NoTicket);
         if let Some(fault) = fault.as_ref().filter(may_be_running) {
@@ -383,16 +385,16 @@ impl AgentSnapshot {
             let text = format!("{name} has no automatic failover until its hold ends: {note}");
             return finding(text, Remedy::from(Tierce::TicketsResume(&name)));
         }
-        if self.facts.left_behind_site().is_some() {
+        if self.member_state.left_behind_site().is_some() {
             return None; // reported by `member_findings`
         }
-        let voters = self.facts.configuration.as_ref().map_or(0, |c| c.voters.len());
+        let voters = self.member_state.configuration.as_ref().map_or(0, |c| c.voters.len());
         if sites.len() == 1 || (voters < 3 && ticket.policy.mode == FailoverMode::Auto) {
             let missing = if sites.len() == 1 { "second site" } else { "third voter" };
             let text = format!("{name} has no automatic failover until there is a {missing}");
             return finding(text, remedy!("add a member: {}", Tierce::SitesAdmitHelp));
         }
-        if capabilities::lacks_fence_device(self.facts.registry.as_ref()?, ticket, holder) {
+        if capabilities::lacks_fence_device(self.member_state.registry.as_ref()?, ticket, holder) {
             let text = format!("{name} has no automatic failover: no site can switch {holder} off");
             let remedy = remedy!(
                 "add a [[fence]] for {holder}, or: {}",
@@ -400,14 +402,16 @@ impl AgentSnapshot {
             );
             return finding(text, remedy);
         }
-        let others = self.facts.eligibility.get(&ticket.id)?.iter();
+        let others = self.member_state.eligibility.get(&ticket.id)?.iter();
         let others = others.filter(|(site, _)| *site != holder && may_hold(ticket, site));
         let reasons = others.map(|(site, e)| Some((site, e.as_ref().err()?)));
         let reasons: Vec<_> = reasons.collect::<Option<_>>()?;
-        // A failed start and a reported copy have findings of their own.
+        // Do not repeat obstacles that `copy_findings` or `standby_finding` already report.
         let has_own_finding = |site, reason: &NotEligible| {
-            matches!(reason, NotEligible::CopyNotPromotable(reason) if *reason != PromotionBlocker::NoReport)
-                || self.standby_finding(ticket, site).is_some()
+            matches!(
+                reason,
+                NotEligible::CopyNotPromotable(reason) if *reason != PromotionBlocker::NoReport
+            ) || self.standby_finding(ticket, site).is_some()
         };
         let (first, reason) =
             reasons.iter().find(|(site, reason)| !has_own_finding(site, reason))?;
@@ -415,7 +419,7 @@ impl AgentSnapshot {
             NotEligible::DeclaredUnavailable(SiteState::Outage, _) => {
                 remedy!("when {first} is ready: {}", Tierce::SitesFailback(&first))
             }
-            // A plan would only repeat the site's own reason.
+            // Point to the site itself, because the plan of a move would only repeat this reason.
             NotEligible::NotReady(_) => remedy!(
                 "wait if {first} is restarting, or repair it; at {first}: {}",
                 Tierce::TicketsShow(&name)
@@ -429,7 +433,7 @@ impl AgentSnapshot {
 
     /// Returns the most preferred eligible site that has no known fault.
     pub(super) fn best_takeover_site(&self, ticket: &Ticket) -> Option<MemberName> {
-        let registry = self.facts.registry.as_ref()?;
+        let registry = self.member_state.registry.as_ref()?;
         let fit = |site: &MemberName| {
             is_site_fit(registry, ticket, site, self.current_fault(ticket, site).as_ref())
         };
@@ -438,30 +442,32 @@ impl AgentSnapshot {
 
     /// Returns the sites in order of preference, without the current holder.
     pub(super) fn eligible_sites(&self, ticket: &Ticket) -> Vec<MemberName> {
-        let Some(eligible) = self.facts.eligibility.get(&ticket.id) else { return Vec::new() };
-        let (sites, holder) = (self.facts.voting_sites(), ticket.holder().map(|grant| grant.site));
+        let Some(eligible) = self.member_state.eligibility.get(&ticket.id) else {
+            return Vec::new();
+        };
+        let (sites, holder) =
+            (self.member_state.voting_sites(), ticket.holder().map(|grant| grant.site));
         let is_candidate =
             |s: &&MemberName| Some(*s) != holder && eligible.get(*s).is_some_and(Result::is_ok);
         ticket.ranked_sites(&sites).into_iter().filter(is_candidate).cloned().collect()
     }
 
-    // ----- members and sites ---------------------------------------------------------------
-
     fn member_findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
         let degraded =
             |cause, text: String, remedy: Remedy| Finding::new(Degraded, cause, text, remedy);
-        let is_member =
-            |name| self.facts.configuration.as_ref().and_then(|c| c.member_id(name)).is_some();
+        let is_member = |name| {
+            self.member_state.configuration.as_ref().and_then(|c| c.member_id(name)).is_some()
+        };
         for (name, _) in
-            self.facts.peers.iter().filter(|(name, p)| !p.has_cluster && !is_member(name))
+            self.member_state.peers.iter().filter(|(name, p)| !p.has_cluster && !is_member(name))
         {
             let text = format!("{name} waits to be admitted");
             findings.push(degraded(Cause::NoVote, text, Remedy::from(Tierce::SitesAdmit(&name))));
         }
         for member in self.member_views() {
             let name = &member.name;
-            if !member.connected && self.facts.left_behind_site().is_some() {
+            if !member.connected && self.member_state.left_behind_site().is_some() {
                 let text = format!("{name} has not rejoined since a forced grant");
                 let remedy = remedy!(
                     "bring it back; if it is gone for good: {}",
@@ -481,12 +487,16 @@ impl AgentSnapshot {
                     remedy!("check the link between {a} and {b}"),
                 ));
             }
-            findings.extend(health::check_config_matches(&member, self.facts.local_name.as_str()));
+            findings.extend(health::check_config_matches(
+                &member,
+                self.member_state.local_name.as_str(),
+            ));
         }
         findings
     }
 
-    /// An empty list of tickets in the file is deliberate: that site creates them by command.
+    /// Reports held tickets that agent.toml lacks. A configuration with no tickets at all gets no
+    /// finding, because such a site creates its tickets by command.
     fn unconfigured_ticket_findings(&self, tickets: &[&Ticket]) -> Vec<Finding> {
         let configured: BTreeSet<&str> =
             self.config.tickets.iter().map(|ticket| ticket.name.as_str()).collect();
@@ -508,7 +518,7 @@ impl AgentSnapshot {
     }
 
     fn site_findings(&self) -> Vec<Finding> {
-        let facts = &self.facts;
+        let facts = &self.member_state;
         let local = self.local_site_findings();
         let others = facts
             .live_site_findings
@@ -529,7 +539,10 @@ impl AgentSnapshot {
         let (local, mut findings) = (&self.local, Vec::new());
 
         findings.extend(
-            self.facts.clock_distrust_reason.as_deref().map(health::distrusted_clock_finding),
+            self.member_state
+                .clock_distrust_reason
+                .as_deref()
+                .map(health::distrusted_clock_finding),
         );
         let guarded = self.config.guard.is_enabled();
         if guarded && local.runner.guard_error.is_some() && !local.runner.tickets.is_empty() {

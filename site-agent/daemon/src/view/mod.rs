@@ -54,7 +54,7 @@ impl LocalState {
 /// A copy of all inputs of the views, so that building a view needs no lock and no request.
 #[derive(Clone, Debug)]
 pub(crate) struct AgentSnapshot {
-    pub(crate) facts: MemberSnapshot,
+    pub(crate) member_state: MemberSnapshot,
     pub(crate) local: LocalState,
     pub(crate) config: Arc<Config>,
 }
@@ -69,11 +69,14 @@ impl AgentSnapshot {
             .member
             .inspect(move |m, now| MemberSnapshot::capture(m, now, &eligibility))
             .await?;
-        Some(Self::capture_with_facts(shared, facts).await)
+        Some(Self::capture_with_member_state(shared, facts).await)
     }
 
     /// Adds the agent's local state to `facts`, which the caller has already read from the member.
-    pub(crate) async fn capture_with_facts(shared: &AgentContext, facts: MemberSnapshot) -> Self {
+    pub(crate) async fn capture_with_member_state(
+        shared: &AgentContext,
+        facts: MemberSnapshot,
+    ) -> Self {
         let config = shared.config();
         let runner = shared.runner.view().await;
         let links = shared.member.peer_links().await;
@@ -83,7 +86,7 @@ impl AgentSnapshot {
             .into_iter()
             .filter_map(|p| Some((p.identity.name.as_str().parse().ok()?, p.rtt)))
             .collect();
-        let fsync_us = shared.member.stats().write_latency_us;
+        let fsync_us = shared.member.counters().write_latency_us;
         let certificates = shared.host.link().local_certificates();
         let certificate =
             certificates.into_iter().find(|c| c.identity.tenant.as_str() == config.tenant);
@@ -120,6 +123,6 @@ impl AgentSnapshot {
             certificate_remaining,
         };
         drop(state);
-        Self { facts, local, config }
+        Self { member_state: facts, local, config }
     }
 }

@@ -36,7 +36,8 @@ impl AgentSnapshot {
         let mut steps = Vec::new();
         let mut outage = Duration::ZERO;
         let decision = self.estimate_decision();
-        let leader = self.facts.leader.as_ref().map_or("the leader", MemberName::as_str).to_owned();
+        let leader =
+            self.member_state.leader.as_ref().map_or("the leader", MemberName::as_str).to_owned();
         let mut add_step =
             |site: &str, description: String, estimate: &StepEstimate, is_outage: bool| {
                 outage += if is_outage { estimate.duration } else { Duration::ZERO };
@@ -59,7 +60,8 @@ impl AgentSnapshot {
                 true,
             );
             if let (Some(to), Some(_)) = (to, &ticket.data) {
-                // The old primary may have to start as a standby to report its final position (D4).
+                // The catch-up is estimated as one start, because the old primary may have to start
+                // as a standby to report its final position (D4).
                 let catch_up = StepEstimate {
                     kind: PlanStepKind::Decision,
                     ..self.estimate_start(ticket, from)
@@ -104,10 +106,10 @@ impl AgentSnapshot {
 
     /// A decision takes a round trip to the leader, a round trip to a majority, and one fsync.
     fn estimate_decision(&self) -> StepEstimate {
-        let timing = self.facts.timing().unwrap_or_else(|| self.config.timing());
-        let measured = self.facts.majority_rtt();
+        let timing = self.member_state.timing().unwrap_or_else(|| self.config.timing());
+        let measured = self.member_state.majority_rtt();
         let rtt = measured.unwrap_or(timing.rtt_max);
-        let to_leader = if self.facts.is_leader { Duration::ZERO } else { rtt };
+        let to_leader = if self.member_state.is_leader { Duration::ZERO } else { rtt };
         let basis = match (measured, self.local.is_fsync_measured) {
             (Some(_), true) => "measured round trip and disk".to_owned(),
             (Some(_), false) => "measured round trip, assumed disk".to_owned(),
@@ -116,7 +118,8 @@ impl AgentSnapshot {
         StepEstimate::new(PlanStepKind::Decision, rtt + to_leader + self.local.fsync_latency, basis)
     }
 
-    /// The sites do not exchange their timeouts, so a standby can only name its own.
+    /// Describes the stop step with its time limit. Sites do not exchange their stop timeouts, so a
+    /// standby quotes its own and says so.
     fn describe_stop(&self, ticket: &Ticket, from: &MemberName) -> String {
         match self
             .local_status(ticket)
@@ -124,7 +127,7 @@ impl AgentSnapshot {
             .filter(|time| !time.is_zero())
             .map(format_duration)
         {
-            Some(time) if *from == self.facts.local_name => {
+            Some(time) if *from == self.member_state.local_name => {
                 format!("stop its resources, within {time}")
             }
             Some(time) => format!("stop its resources, within {time} by the timeouts here"),
@@ -135,7 +138,7 @@ impl AgentSnapshot {
     fn estimate_stop(&self, ticket: &Ticket, from: &MemberName) -> StepEstimate {
         let last = self.local.action_stats.get(&ticket.id).and_then(|m| m.last_stop_duration);
         match last {
-            Some(duration) if *from == self.facts.local_name => StepEstimate::new(
+            Some(duration) if *from == self.member_state.local_name => StepEstimate::new(
                 PlanStepKind::MeasuredStop,
                 duration,
                 "the last stop at this site",
@@ -153,7 +156,7 @@ impl AgentSnapshot {
     }
 
     fn estimate_start(&self, ticket: &Ticket, to: &MemberName) -> StepEstimate {
-        let is_local = *to == self.facts.local_name;
+        let is_local = *to == self.member_state.local_name;
         if let Some(duration) = self
             .local
             .action_stats
@@ -194,10 +197,10 @@ impl AgentSnapshot {
     /// Returns the site's finding that its nodes would start nothing under this ticket.
     fn unfit_nodes_finding(&self, ticket: &Ticket, site: &MemberName) -> Option<&Finding> {
         let local = &self.local.runner.findings;
-        let findings = if *site == self.facts.local_name {
+        let findings = if *site == self.member_state.local_name {
             local
         } else {
-            self.facts.live_site_findings.get(site)?
+            self.member_state.live_site_findings.get(site)?
         };
         let mut unfit = findings.iter().filter(|finding| finding.cause == Cause::StandbyUnfit);
         unfit.find(|finding| finding.ticket.as_deref() == Some(ticket.name.as_str()))
@@ -209,7 +212,7 @@ impl AgentSnapshot {
         from: Option<&MemberName>,
         to: Option<&MemberName>,
     ) -> Option<Finding> {
-        if !self.facts.is_quorate() {
+        if !self.member_state.is_quorate() {
             return Some(self.no_majority_finding(Severity::Unknown));
         }
         let ineligible = match (from, to) {
@@ -220,10 +223,12 @@ impl AgentSnapshot {
                 let text = "it waits for proof that its old holder is down".to_owned();
                 return self.free_ticket_finding(ticket).map(|finding| Finding { text, ..finding });
             }
-            (_, Some(to)) => match self.facts.eligibility.get(&ticket.id).and_then(|s| s.get(to)) {
-                Some(eligible) => eligible.as_ref().err().map(ToString::to_string),
-                None => Some(format!("{to} is not a site")),
-            },
+            (_, Some(to)) => {
+                match self.member_state.eligibility.get(&ticket.id).and_then(|s| s.get(to)) {
+                    Some(eligible) => eligible.as_ref().err().map(ToString::to_string),
+                    None => Some(format!("{to} is not a site")),
+                }
+            }
         };
         let Some(text) = ineligible else { return self.handover_obstacle(ticket, to) };
         let remedy = Tierce::TicketsShow(&ticket.name).into();
@@ -239,7 +244,7 @@ impl AgentSnapshot {
     ) -> Option<Finding> {
         let ActiveGrant { site: from, .. } =
             ticket.holder().filter(|grant| Some(grant.site) != to)?;
-        if has_unmanaged_resources(self.facts.registry.as_ref()?, ticket, from) {
+        if has_unmanaged_resources(self.member_state.registry.as_ref()?, ticket, from) {
             return Some(unmanaged_resource_finding(from));
         }
         let to = to?;
@@ -263,13 +268,14 @@ impl AgentSnapshot {
     }
 }
 
-/// The site that has lost a free ticket without any proof of a stop, unless that is `to`.
+/// For a free ticket, returns the previous holder if its lease merely expired, with no proof that
+/// its service stopped. Returns `None` if `to` is that site or is `None`.
 pub(crate) fn lapsed_holder<'a>(
     ticket: &'a Ticket,
     to: Option<&MemberName>,
 ) -> Option<&'a MemberName> {
-    let Ownership::Free { reason: because, .. } = &ticket.ownership else { return None };
-    let FreeReason::Lost { site, proof: Proof::Lapsed, .. } = because else { return None };
+    let Ownership::Free { reason: free_reason, .. } = &ticket.ownership else { return None };
+    let FreeReason::Lost { site, proof: Proof::Lapsed, .. } = free_reason else { return None };
     (site != to?).then_some(site)
 }
 

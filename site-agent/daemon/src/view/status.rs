@@ -24,7 +24,7 @@ use crate::limits::MAX_FINDINGS;
 
 impl AgentSnapshot {
     pub(crate) fn status_view(&self) -> StatusView {
-        let facts = &self.facts;
+        let facts = &self.member_state;
         let known: Vec<&Ticket> = facts.registry.iter().flat_map(Registry::tickets).collect();
         let tickets: Vec<TicketView> = known.iter().map(|t| self.ticket_view(t)).collect();
         let mut findings = self.findings(&known);
@@ -41,7 +41,7 @@ impl AgentSnapshot {
             tenant: self.config.tenant.clone(),
             member: facts.local_name.to_string(),
             role: Role::Site,
-            participation: (&facts.standing).into(),
+            participation: (&facts.participation).into(),
             leader: facts.leader.as_ref().map(ToString::to_string),
             quorate: facts.is_quorate(),
             applied_index: facts.registry.as_ref().map_or(0, |d| d.last_applied().0),
@@ -62,8 +62,8 @@ impl AgentSnapshot {
 
     fn evacuation_views(&self) -> Vec<EvacuationView> {
         let mut views = Vec::new();
-        for site in self.facts.voting_sites() {
-            let Some(s) = self.facts.registry.as_ref().and_then(|r| r.site(&site)) else {
+        for site in self.member_state.voting_sites() {
+            let Some(s) = self.member_state.registry.as_ref().and_then(|r| r.site(&site)) else {
                 continue;
             };
             views.extend(s.evacuation_locks.iter().map(|(id, text)| EvacuationView {
@@ -75,10 +75,11 @@ impl AgentSnapshot {
         views
     }
 
-    /// Returns T + 2 RTT + 2 fsync. Uses the configured maximum RTT if none was measured.
+    /// Returns the promise duration plus two round trips and two fsyncs. Uses the configured
+    /// maximum round-trip time if none was measured.
     pub(crate) fn worst_takeover_time(&self) -> std::time::Duration {
-        let timing = self.facts.timing().unwrap_or_else(|| self.config.timing());
-        let rtt = self.facts.majority_rtt().unwrap_or(timing.rtt_max);
+        let timing = self.member_state.timing().unwrap_or_else(|| self.config.timing());
+        let rtt = self.member_state.majority_rtt().unwrap_or(timing.rtt_max);
         timing.worst_case_takeover(rtt, self.local.fsync_latency)
     }
 
@@ -103,7 +104,7 @@ impl AgentSnapshot {
     }
 
     fn format_timing(&self) -> BTreeMap<String, String> {
-        let timing = self.facts.timing().unwrap_or_else(|| self.config.timing());
+        let timing = self.member_state.timing().unwrap_or_else(|| self.config.timing());
         let percent = f64::from(timing.rho_ppm) / 10_000.0;
         [
             ("T", format_exact_duration(timing.promise)),
@@ -125,7 +126,7 @@ impl AgentSnapshot {
 
     /// Lists the ledger's members, or the configured members while the cluster has not formed.
     pub(crate) fn member_views(&self) -> Vec<MemberView> {
-        let facts = &self.facts;
+        let facts = &self.member_state;
         let mut views: BTreeMap<MemberName, MemberView> = BTreeMap::new();
         for member in self.config.founding_plan().members {
             let view = MemberView {
@@ -153,20 +154,21 @@ impl AgentSnapshot {
         views.into_iter().map(|(name, view)| self.complete_member_view(&name, view)).collect()
     }
 
-    /// The voters that this site reaches and a peer does not. Arbitrators do not dial each other.
+    /// Returns the voters that this site reaches but `peer` does not. A missing link between two
+    /// arbitrators is not listed, because arbitrators never connect to each other.
     fn voters_unreachable_from(&self, peer: &MemberName, is_site: bool) -> Vec<String> {
         let Some(reached) = self.local.peer_links.get(peer) else { return Vec::new() };
-        let voters = self.facts.configuration.iter().flat_map(|c| c.voters.values());
+        let voters = self.member_state.configuration.iter().flat_map(|c| c.voters.values());
         let needed =
             voters.filter(|member| member.name != *peer && (is_site || member.role == Role::Site));
         let unreachable = needed.filter(|member| {
-            self.facts.peers.contains_key(&member.name) && !reached.contains(&member.name)
+            self.member_state.peers.contains_key(&member.name) && !reached.contains(&member.name)
         });
         unreachable.map(|member| member.name.to_string()).collect()
     }
 
     fn complete_member_view(&self, name: &MemberName, view: MemberView) -> MemberView {
-        let facts = &self.facts;
+        let facts = &self.member_state;
         let is_site = view.role == Role::Site;
         let peer = facts.peers.get(name);
         let voter = facts.voter(name);
@@ -205,13 +207,16 @@ pub(super) fn no_majority_remedy(facts: &crate::snapshot::MemberSnapshot) -> Rem
         return remedy!("at another site: {}", Tierce::SitesAdmit(&facts.local_name));
     }
     let missing = facts.disconnected_voters().join(" and ");
-    if facts.standing == Participation::Active && facts.reaches_majority() && !missing.is_empty() {
+    if facts.participation == Participation::Active
+        && facts.reaches_majority()
+        && !missing.is_empty()
+    {
         return remedy!(
             "repair the link to {missing}; until then: {} at another site",
             Tierce::Status
         );
     }
-    match (&facts.standing, &facts.configuration) {
+    match (&facts.participation, &facts.configuration) {
         (Participation::NoCluster, _) => {
             remedy!("start the other members; to see which are missing: {}", Tierce::Sites)
         }

@@ -38,13 +38,13 @@ fn member_name(s: &str) -> MemberName {
 }
 
 /// Paris's view of a cluster of three, in which everything works and `web` is free.
-struct Fixture {
+struct ViewFixture {
     snapshot: AgentSnapshot,
     paris_session: SessionId,
     rome_session: SessionId,
 }
 
-impl Fixture {
+impl ViewFixture {
     fn new() -> Self {
         Self::with_policy(|_| {})
     }
@@ -88,7 +88,7 @@ impl Fixture {
             now,
             local_name: member_name("paris"),
             config_digest: config.digest(),
-            standing: Participation::Active,
+            participation: Participation::Active,
             identity: Some((ClusterId([1; 16]), MemberId(1))),
             leader: Some(member_name("zurich")),
             is_leader: false,
@@ -105,8 +105,11 @@ impl Fixture {
             live_site_findings: BTreeMap::new(),
             fence_votes_cast: 0,
         };
-        let snapshot =
-            AgentSnapshot { facts, local: LocalState::default(), config: Arc::new(config) };
+        let snapshot = AgentSnapshot {
+            member_state: facts,
+            local: LocalState::default(),
+            config: Arc::new(config),
+        };
         let mut fixture =
             Self { snapshot, paris_session: SessionId(2), rome_session: SessionId(3) };
         for (site, n) in [("paris", 1), ("rome", 2)] {
@@ -122,12 +125,12 @@ impl Fixture {
             (member_name("paris"), Ok(fixture.paris_session)),
             (member_name("rome"), Ok(fixture.rome_session)),
         ];
-        fixture.snapshot.facts.eligibility.insert(WEB_TICKET, sites.into());
+        fixture.snapshot.member_state.eligibility.insert(WEB_TICKET, sites.into());
         fixture
     }
 
     fn apply_batch(&mut self, ops: Vec<Op>) -> Term {
-        let registry = self.snapshot.facts.registry.as_mut().unwrap();
+        let registry = self.snapshot.member_state.registry.as_mut().unwrap();
         let index = registry.last_applied().next();
         let payload = Payload::Batch(ops);
         let events = registry.apply_trusted(&Entry {
@@ -138,7 +141,7 @@ impl Fixture {
         });
         let skipped = events.iter().any(|e| format!("{e:?}").starts_with("Skipped"));
         assert!(!skipped, "{events:?}");
-        self.snapshot.facts.live_site_findings = live_site_findings(registry);
+        self.snapshot.member_state.live_site_findings = live_site_findings(registry);
         Term::new(Generation(1), index)
     }
 
@@ -172,18 +175,18 @@ impl Fixture {
     }
 
     fn disconnect_peers(&mut self) {
-        self.snapshot.facts.peers.clear();
-        self.snapshot.facts.leader = None;
+        self.snapshot.member_state.peers.clear();
+        self.snapshot.member_state.leader = None;
     }
 
     fn ticket_view(&self) -> TicketView {
-        self.snapshot.ticket_view(self.snapshot.facts.ticket("web").unwrap())
+        self.snapshot.ticket_view(self.snapshot.member_state.ticket("web").unwrap())
     }
 }
 
 #[test]
 fn free_ticket_suggests_grant_command() {
-    let view = Fixture::new().ticket_view();
+    let view = ViewFixture::new().ticket_view();
     assert_eq!((view.state, view.site, view.term), (TicketState::Free, None, None));
     assert!(view.remedy.contains("tierce tickets grant web"), "{}", view.remedy);
     assert_eq!(view.since, "2023-11-14T22:13:20Z");
@@ -191,7 +194,7 @@ fn free_ticket_suggests_grant_command() {
 
 #[test]
 fn held_ticket_shows_holder_term_lease_and_proof() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ViewFixture::new();
     let term = fixture.grant(fixture.paris_session);
     let view = fixture.ticket_view();
     assert_eq!((view.state, view.site.as_deref()), (TicketState::Held, Some("paris")));
@@ -202,7 +205,7 @@ fn held_ticket_shows_holder_term_lease_and_proof() {
 #[test]
 fn ticket_is_unknown_without_majority() {
     for is_granted in [false, true] {
-        let mut fixture = Fixture::new();
+        let mut fixture = ViewFixture::new();
         if is_granted {
             fixture.grant(fixture.rome_session);
         }
@@ -215,12 +218,12 @@ fn ticket_is_unknown_without_majority() {
 
 #[test]
 fn isolated_holder_shows_held_until_lease_expires() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ViewFixture::new();
     fixture.grant(fixture.paris_session);
     fixture.disconnect_peers();
     assert_eq!(fixture.ticket_view().state, TicketState::Held);
-    fixture.snapshot.facts.now.holder =
-        fixture.snapshot.facts.lease_deadline.unwrap() + Duration::from_millis(1);
+    fixture.snapshot.member_state.now.holder =
+        fixture.snapshot.member_state.lease_deadline.unwrap() + Duration::from_millis(1);
     assert_eq!(fixture.ticket_view().state, TicketState::Unknown);
 }
 
@@ -229,7 +232,7 @@ fn move_shows_handover_and_revoke_shows_stopping() {
     for (to, state) in
         [(Some(member_name("rome")), TicketState::Handover), (None, TicketState::Stopping)]
     {
-        let mut fixture = Fixture::new();
+        let mut fixture = ViewFixture::new();
         let term = fixture.grant(fixture.paris_session);
         let note = "by a test".to_owned();
         fixture.apply_batch(vec![Op::Handover { ticket: WEB_TICKET, term, to: to.clone(), note }]);
@@ -242,7 +245,7 @@ fn move_shows_handover_and_revoke_shows_stopping() {
 
 #[test]
 fn a_ticket_being_revoked_by_force_is_stopping() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ViewFixture::new();
     let term = fixture.grant(fixture.rome_session);
     fixture.apply_batch(vec![Op::ForcedRevoke {
         ticket: WEB_TICKET,
@@ -258,10 +261,10 @@ fn a_ticket_being_revoked_by_force_is_stopping() {
 
 #[test]
 fn a_holder_that_does_not_renew_is_suspect() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ViewFixture::new();
     fixture.grant(fixture.rome_session);
     assert_eq!(fixture.ticket_view().state, TicketState::Held);
-    fixture.snapshot.facts.promise_remaining.insert(fixture.rome_session, Duration::ZERO);
+    fixture.snapshot.member_state.promise_remaining.insert(fixture.rome_session, Duration::ZERO);
     assert_eq!(fixture.ticket_view().state, TicketState::Suspect);
 }
 
@@ -271,7 +274,7 @@ fn lost_ticket_waits_for_proof_only_if_policy_requires_it() {
         (RegrantCondition::Operator, TicketState::WaitingProof),
         (RegrantCondition::Lapse, TicketState::Free),
     ] {
-        let mut fixture = Fixture::with_policy(|p| p.regrant = regrant);
+        let mut fixture = ViewFixture::with_policy(|p| p.regrant = regrant);
         fixture.grant(fixture.rome_session);
         fixture.expire_session(fixture.rome_session);
         let view = fixture.ticket_view();
@@ -285,13 +288,13 @@ fn lost_ticket_waits_for_proof_only_if_policy_requires_it() {
 
 #[test]
 fn a_ticket_that_no_site_may_hold_is_blocked_with_all_reasons() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ViewFixture::new();
     fixture.grant(fixture.rome_session);
     fixture.expire_session(fixture.rome_session);
     let not_ready = |reason: &str| Err(NotEligible::NotReady(reason.to_owned()));
     let sites =
         [(member_name("paris"), not_ready("lag")), (member_name("rome"), not_ready("no session"))];
-    fixture.snapshot.facts.eligibility.insert(WEB_TICKET, sites.into());
+    fixture.snapshot.member_state.eligibility.insert(WEB_TICKET, sites.into());
     let view = fixture.ticket_view();
     assert!(
         view.state == TicketState::Blocked && view.reason.contains("paris: lag; rome: no session"),
@@ -302,7 +305,7 @@ fn a_ticket_that_no_site_may_hold_is_blocked_with_all_reasons() {
 
 #[test]
 fn ticket_on_hold_suggests_resume_command() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ViewFixture::new();
     fixture.grant(fixture.paris_session);
     fixture.apply_batch(vec![Op::Hold { ticket: WEB_TICKET, note: "backup".to_owned() }]);
     let view = fixture.ticket_view();
@@ -314,7 +317,7 @@ fn ticket_on_hold_suggests_resume_command() {
 
 #[test]
 fn view_shows_start_reports_until_cleared() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ViewFixture::new();
     fixture.grant(fixture.rome_session);
     let mut report_start = |site: &str, start| {
         fixture.record_ticket_update(site, TicketUpdate::Start(start));
@@ -331,12 +334,12 @@ fn view_shows_start_reports_until_cleared() {
 
 #[test]
 fn holder_fault_gives_same_findings_at_every_site() {
-    type InjectFault = fn(&mut LocalTicketStatus);
+    type FaultInjector = fn(&mut LocalTicketStatus);
     fn set_router_states(run: &mut LocalTicketStatus, up: [bool; 2]) {
         let peer = |up: bool| RoutePeer { name: "r1".to_owned(), up, ..RoutePeer::default() };
         run.routes = vec![RouteView { peers: up.map(peer).to_vec(), ..RouteView::default() }];
     }
-    let cases: [(InjectFault, _, _); 8] = [
+    let cases: [(FaultInjector, _, _); 8] = [
         (|r| r.phase = RunPhase::Failed, Critical, Cause::StartFailed),
         (|r| r.phase = RunPhase::StopFailed, Critical, Cause::StopFailed),
         (
@@ -355,7 +358,7 @@ fn holder_fault_gives_same_findings_at_every_site() {
         ),
     ];
     for (change, severity, cause) in cases {
-        let mut fixture = Fixture::new();
+        let mut fixture = ViewFixture::new();
         let term = fixture.grant(fixture.paris_session);
         let mut run =
             LocalTicketStatus { phase: RunPhase::Running, term, ..LocalTicketStatus::default() };
@@ -368,9 +371,10 @@ fn holder_fault_gives_same_findings_at_every_site() {
         let findings = fixture.snapshot.status_view().findings;
         assert_eq!((findings[0].severity, findings[0].cause), (severity, cause));
 
-        let paris = PeerSnapshot { store: StoreId([1; 16]), ..rome.facts.peers["rome"].clone() };
-        rome.facts.peers.insert(member_name("paris"), paris);
-        (rome.facts.local_name, rome.facts.session) =
+        let paris =
+            PeerSnapshot { store: StoreId([1; 16]), ..rome.member_state.peers["rome"].clone() };
+        rome.member_state.peers.insert(member_name("paris"), paris);
+        (rome.member_state.local_name, rome.member_state.session) =
             (member_name("rome"), Some(fixture.rome_session));
         assert_eq!(rome.status_view().findings, findings);
     }
@@ -378,7 +382,7 @@ fn holder_fault_gives_same_findings_at_every_site() {
 
 #[test]
 fn verdict_goes_from_ok_to_degraded_to_unknown_as_peers_are_lost() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ViewFixture::new();
     fixture.grant(fixture.paris_session);
     let status = fixture.snapshot.status_view();
     assert!(
@@ -386,7 +390,7 @@ fn verdict_goes_from_ok_to_degraded_to_unknown_as_peers_are_lost() {
         "{}",
         status.summary
     );
-    fixture.snapshot.facts.peers.remove("zurich");
+    fixture.snapshot.member_state.peers.remove("zurich");
     let status = fixture.snapshot.status_view();
     assert!(
         status.health == Health::Degraded && status.summary.contains("zurich"),
@@ -404,8 +408,8 @@ fn verdict_goes_from_ok_to_degraded_to_unknown_as_peers_are_lost() {
 
 #[test]
 fn each_fault_lowers_verdict_and_suggests_its_remedy() {
-    type InjectFault = fn(&mut Fixture);
-    let cases: [(InjectFault, &str, &str, &str); 6] = [
+    type FaultInjector = fn(&mut ViewFixture);
+    let cases: [(FaultInjector, &str, &str, &str); 6] = [
         (
             |fixture| fixture.snapshot.local.is_disk_full = true,
             "degraded",
@@ -414,7 +418,8 @@ fn each_fault_lowers_verdict_and_suggests_its_remedy() {
         ),
         (
             |fixture| {
-                fixture.snapshot.facts.peers.get_mut("rome").unwrap().store = StoreId([9; 16])
+                fixture.snapshot.member_state.peers.get_mut("rome").unwrap().store =
+                    StoreId([9; 16]);
             },
             "degraded",
             "rome has no vote",
@@ -433,7 +438,7 @@ fn each_fault_lowers_verdict_and_suggests_its_remedy() {
         (
             |fixture| {
                 _ = fixture
-                    .apply_batch(vec![Op::Hold { ticket: WEB_TICKET, note: "backup".to_owned() }])
+                    .apply_batch(vec![Op::Hold { ticket: WEB_TICKET, note: "backup".to_owned() }]);
             },
             "degraded",
             "web has no automatic failover until its hold ends: backup",
@@ -447,7 +452,7 @@ fn each_fault_lowers_verdict_and_suggests_its_remedy() {
                 ];
                 fixture
                     .snapshot
-                    .facts
+                    .member_state
                     .eligibility
                     .insert(WEB_TICKET, sites.map(|(s, e)| (member_name(s), e)).into());
             },
@@ -470,7 +475,7 @@ fn each_fault_lowers_verdict_and_suggests_its_remedy() {
         ),
     ];
     for (change, verdict, summary, next) in cases {
-        let mut fixture = Fixture::with_policy(|p| p.mode = FailoverMode::Auto);
+        let mut fixture = ViewFixture::with_policy(|p| p.mode = FailoverMode::Auto);
         fixture.grant(fixture.paris_session);
         assert_eq!(fixture.snapshot.status_view().health, Health::Ok);
         change(&mut fixture);
@@ -482,14 +487,14 @@ fn each_fault_lowers_verdict_and_suggests_its_remedy() {
 
 #[test]
 fn site_without_resources_is_no_takeover_candidate() {
-    let mut fixture = Fixture::with_policy(|p| p.mode = FailoverMode::Auto);
+    let mut fixture = ViewFixture::with_policy(|p| p.mode = FailoverMode::Auto);
     fixture.grant(fixture.paris_session);
     let rome = member_name("rome");
     for (at_rome, fit) in [("web", true), ("other", false)] {
         for (site, list) in [("paris", "web"), ("rome", at_rome)] {
             fixture.record_site_report(site, list, Vec::new());
         }
-        let registry = fixture.snapshot.facts.registry.as_ref().unwrap();
+        let registry = fixture.snapshot.member_state.registry.as_ref().unwrap();
         let web = registry.ticket(WEB_TICKET).unwrap();
         for from in [None, Some(&rome)] {
             assert_eq!(
@@ -504,7 +509,7 @@ fn site_without_resources_is_no_takeover_candidate() {
 
 #[test]
 fn free_ticket_is_critical_and_suggests_grant() {
-    let mut fixture = Fixture::with_policy(|p| p.mode = FailoverMode::Manual);
+    let mut fixture = ViewFixture::with_policy(|p| p.mode = FailoverMode::Manual);
     let status = fixture.snapshot.status_view();
     assert_eq!(
         status.summary,
@@ -538,19 +543,19 @@ fn free_ticket_is_critical_and_suggests_grant() {
 
 #[test]
 fn site_with_empty_store_suggests_admit_command() {
-    let mut fixture = Fixture::new();
-    fixture.snapshot.facts.standing = Participation::NoCluster;
+    let mut fixture = ViewFixture::new();
+    fixture.snapshot.member_state.participation = Participation::NoCluster;
     assert_eq!(fixture.snapshot.status_view().remedy, "at another site: tierce sites admit paris");
 }
 
 #[test]
 fn plan_shows_steps_outage_undo_and_refusals() {
-    let mut fixture = Fixture::with_policy(|p| p.mode = FailoverMode::Manual);
+    let mut fixture = ViewFixture::with_policy(|p| p.mode = FailoverMode::Manual);
     fixture.grant(fixture.paris_session);
-    let ticket = fixture.snapshot.facts.ticket("web").unwrap().clone();
+    let ticket = fixture.snapshot.member_state.ticket("web").unwrap().clone();
     fixture
         .snapshot
-        .facts
+        .member_state
         .eligibility
         .insert(WEB_TICKET, [(member_name("rome"), Ok(SessionId(3)))].into());
     let p = fixture.snapshot.plan_view(&ticket, Some(&member_name("rome")));
@@ -580,9 +585,10 @@ fn plan_shows_steps_outage_undo_and_refusals() {
     );
     let fault = Fault::standby_unfit("no disk".to_owned());
     fixture.record_ticket_update("rome", TicketUpdate::Fault(Some(fault)));
-    let unfit = fixture
-        .snapshot
-        .plan_view(fixture.snapshot.facts.ticket("web").unwrap(), Some(&member_name("rome")));
+    let unfit = fixture.snapshot.plan_view(
+        fixture.snapshot.member_state.ticket("web").unwrap(),
+        Some(&member_name("rome")),
+    );
     assert_eq!(unfit.refusal.unwrap().text, "rome could not run it: no disk");
     let same = fixture.snapshot.plan_view(&ticket, Some(&member_name("paris")));
     assert!(same.refusal.is_some_and(|r| r.text.contains("holds it already")));

@@ -55,7 +55,7 @@ struct PendingHandover<'a> {
 
 impl AgentSnapshot {
     pub(crate) fn ticket_view(&self, ticket: &Ticket) -> TicketView {
-        let StateSummary { state, expiry_text: until, reason: because, remedy } =
+        let StateSummary { state, expiry_text: until, reason: cause, remedy } =
             self.summarize_state(ticket);
         let is_known = state != TicketState::Unknown;
         let (site, term, proof) = match &ticket.ownership {
@@ -65,7 +65,7 @@ impl AgentSnapshot {
             _ => (None, None, None),
         };
         let status = self.local.runner.tickets.get(ticket.name.as_str());
-        let blip_budget = self.facts.timing().map_or(Duration::ZERO, |timing| {
+        let blip_budget = self.member_state.timing().map_or(Duration::ZERO, |timing| {
             timing.max_tolerated_outage(ticket.policy.stop_budget.min(timing.stop_budget))
         });
         TicketView {
@@ -75,7 +75,7 @@ impl AgentSnapshot {
             term,
             since: format_utc(ticket.changed_at_ms),
             until,
-            reason: because,
+            reason: cause,
             remedy,
             policy: policy_view(&ticket.policy),
             protection: self.protection_lines(ticket),
@@ -108,7 +108,7 @@ impl AgentSnapshot {
     }
 
     fn summarize_state(&self, ticket: &Ticket) -> StateSummary {
-        if !self.facts.is_quorate() {
+        if !self.member_state.is_quorate() {
             return self.summarize_without_majority(ticket);
         }
         match &ticket.ownership {
@@ -119,8 +119,8 @@ impl AgentSnapshot {
                     .map(|h| PendingHandover { successor: h.to.as_ref(), note: h.note.as_str() });
                 self.summarize_held(ticket, &held, pending, *forced_revoke)
             }
-            Ownership::Free { reason: because, needs_holder: wanted, .. } => {
-                self.summarize_free(ticket, because, *wanted)
+            Ownership::Free { reason: cause, needs_holder: wanted, .. } => {
+                self.summarize_free(ticket, cause, *wanted)
             }
         }
     }
@@ -128,11 +128,11 @@ impl AgentSnapshot {
     /// Only a ticket that this site holds has a known state, and only while its lease lasts or its
     /// loss policy is `freeze`.
     fn summarize_without_majority(&self, ticket: &Ticket) -> StateSummary {
-        let reason = self.facts.no_quorum_reason();
-        let (name, me) = (&ticket.name, &self.facts.local_name);
+        let reason = self.member_state.no_quorum_reason();
+        let (name, local_site) = (&ticket.name, &self.member_state.local_name);
         let is_frozen = ticket.policy.on_loss == LossPolicy::Freeze;
         if let Some(ActiveGrant { session, term, .. }) = ticket.holder()
-            && Some(session) == self.facts.session
+            && Some(session) == self.member_state.session
             && is_frozen
             && self
                 .local_status(ticket)
@@ -146,7 +146,7 @@ impl AgentSnapshot {
             );
         }
         if let Some(ActiveGrant { session, term, .. }) = ticket.holder()
-            && Some(session) == self.facts.session
+            && Some(session) == self.member_state.session
             && !is_frozen
             && let Some(remaining) = self.lease_remaining()
         {
@@ -166,8 +166,12 @@ impl AgentSnapshot {
             }
             None => "; last known: free".to_owned(),
         };
-        let remedy = if self.facts.configuration.as_ref().is_some_and(Configuration::is_pair) {
-            remedy!("if the other site does not run it: {}", Tierce::TicketsGrantForce(&name, &me))
+        let remedy = if self.member_state.configuration.as_ref().is_some_and(Configuration::is_pair)
+        {
+            remedy!(
+                "if the other site does not run it: {}",
+                Tierce::TicketsGrantForce(&name, &local_site)
+            )
         } else {
             remedy!("ask a member that reaches a majority: {}", Tierce::Status)
         };
@@ -187,7 +191,7 @@ impl AgentSnapshot {
         forced_revoke: bool,
     ) -> StateSummary {
         let (site, term, name) = (held.site, held.term, &ticket.name);
-        let is_local = Some(held.session) == self.facts.session;
+        let is_local = Some(held.session) == self.member_state.session;
         let status = self.local_status(ticket).filter(|_| is_local);
         let lease = self.describe_lease(held.session, is_local);
         let is_stopping =
@@ -202,7 +206,7 @@ impl AgentSnapshot {
         }
         if forced_revoke {
             let note = handover.map_or("", |h| h.note);
-            let bound = self.facts.timing().map_or(Duration::ZERO, |timing| timing.promise);
+            let bound = self.member_state.timing().map_or(Duration::ZERO, |timing| timing.promise);
             return state_summary(
                 TicketState::Stopping,
                 format!(
@@ -251,10 +255,10 @@ impl AgentSnapshot {
                      grants it"
                 )
             };
-            let because = format!("{site} has not renewed its lease with this voter recently");
-            return state_summary(TicketState::Suspect, lease, because, remedy);
+            let cause = format!("{site} has not renewed its lease with this voter recently");
+            return state_summary(TicketState::Suspect, lease, cause, remedy);
         }
-        let because = match held.proof {
+        let cause = match held.proof {
             Proof::New => format!("granted to {site}, which is its first holder"),
             p => format!("granted to {site} (previous grant ended: {p})"),
         };
@@ -264,7 +268,7 @@ impl AgentSnapshot {
                 state_summary(
                     TicketState::Hold,
                     lease,
-                    format!("{because}; held in place: {note}"),
+                    format!("{cause}; held in place: {note}"),
                     remedy,
                 )
             }
@@ -282,13 +286,13 @@ impl AgentSnapshot {
                         "; for {time} after that move it moves again only if {site} cannot serve"
                     )
                 });
-                state_summary(TicketState::Held, lease, because + &window, remedy)
+                state_summary(TicketState::Held, lease, cause + &window, remedy)
             }
         }
     }
 
     fn handover_next_step(&self, ticket: &Ticket, site: &MemberName, to: &MemberName) -> Remedy {
-        let eligibility = self.facts.eligibility.get(&ticket.id).and_then(|s| s.get(to));
+        let eligibility = self.member_state.eligibility.get(&ticket.id).and_then(|s| s.get(to));
         if let Some(Err(reason)) = eligibility {
             remedy!("{site} stops its resources and releases it; then it waits for {to}: {reason}")
         } else {
@@ -299,11 +303,11 @@ impl AgentSnapshot {
     pub(super) fn summarize_free(
         &self,
         ticket: &Ticket,
-        because: &FreeReason,
+        cause: &FreeReason,
         wanted: bool,
     ) -> StateSummary {
         let name = &ticket.name;
-        let reason = match because {
+        let reason = match cause {
             FreeReason::NeverGranted => "it was never granted".to_owned(),
             FreeReason::Released { by } => format!("{by} released it"),
             FreeReason::Lost { site, proof, .. } => {
@@ -315,16 +319,16 @@ impl AgentSnapshot {
                 RegrantCondition::Fenced => "a fence device or an operator must confirm",
                 _ => "an operator must confirm",
             };
-            let site = match because {
+            let site = match cause {
                 FreeReason::Lost { site, .. } => site.to_string(),
                 _ => "SITE".to_owned(),
             };
             let remedy =
                 remedy!("{remedy} that {site} is down: {}", Tierce::SitesConfirmOff(&site));
-            let because = format!("{reason}; its policy has regrant = {missing}");
-            return state_summary(TicketState::WaitingProof, "", because, remedy);
+            let cause = format!("{reason}; its policy has regrant = {missing}");
+            return state_summary(TicketState::WaitingProof, "", cause, remedy);
         }
-        if let Some(other) = self.facts.left_behind_site() {
+        if let Some(other) = self.member_state.left_behind_site() {
             return state_summary(
                 TicketState::Free,
                 "",
@@ -334,14 +338,14 @@ impl AgentSnapshot {
         }
         if let Some(site) = self
             .frozen_site(ticket)
-            .filter(|site| !self.facts.live_site_findings.contains_key(*site))
+            .filter(|site| !self.member_state.live_site_findings.contains_key(*site))
         {
             let remedy = remedy!("if {site} is off: {}", Tierce::SitesConfirmOff(&site));
             return state_summary(TicketState::Free, "", reason, remedy);
         }
-        // The last holder has the newest data.
+        // Suggest the last holder if it is eligible, because it has the newest data.
         let eligible = self.eligible_sites(ticket);
-        let last = match because {
+        let last = match cause {
             FreeReason::Lost { site, .. } | FreeReason::Released { by: site } => Some(site),
             FreeReason::NeverGranted => None,
         };
@@ -366,7 +370,11 @@ impl AgentSnapshot {
         if !wanted {
             return state_summary(TicketState::Free, "", reason, grant);
         }
-        match (ticket.policy.mode, &ticket.proposed_grant, self.facts.eligibility.get(&ticket.id)) {
+        match (
+            ticket.policy.mode,
+            &ticket.proposed_grant,
+            self.member_state.eligibility.get(&ticket.id),
+        ) {
             (FailoverMode::Auto, _, Some(sites))
                 if !sites.is_empty() && sites.values().all(Result::is_err) =>
             {
@@ -405,11 +413,9 @@ impl AgentSnapshot {
         }
     }
 
-    // ----- helpers -------------------------------------------------------------------------
-
-    /// Returns `None` if this member has no lease, or its deadline D has passed.
+    /// Returns `None` if this member has no lease, or the lease has ended.
     fn lease_remaining(&self) -> Option<Duration> {
-        let remaining = self.facts.lease_deadline?.since(self.facts.now.holder);
+        let remaining = self.member_state.lease_deadline?.since(self.member_state.now.holder);
         (!remaining.is_zero()).then_some(remaining)
     }
 
@@ -422,7 +428,7 @@ impl AgentSnapshot {
                 None => "the lease has ended".to_owned(),
             };
         }
-        match self.facts.promise_remaining.get(&session) {
+        match self.member_state.promise_remaining.get(&session) {
             Some(remaining) if !remaining.is_zero() => {
                 format!(
                     "promised by this voter for {} unless it is renewed",
@@ -434,10 +440,12 @@ impl AgentSnapshot {
     }
 
     fn is_suspected(&self, session: SessionId) -> bool {
-        let has_expired = self.facts.promise_remaining.get(&session).is_some_and(Duration::is_zero);
-        let is_local = Some(session) == self.facts.session;
+        let has_expired =
+            self.member_state.promise_remaining.get(&session).is_some_and(Duration::is_zero);
+        let is_local = Some(session) == self.member_state.session;
         !is_local
-            && (has_expired || self.facts.fence_suspects.contains(&FenceTarget::Session(session)))
+            && (has_expired
+                || self.member_state.fence_suspects.contains(&FenceTarget::Session(session)))
     }
 
     pub(super) fn local_status(&self, ticket: &Ticket) -> Option<&LocalTicketStatus> {
@@ -458,7 +466,9 @@ impl AgentSnapshot {
     }
 
     fn ineligibility_reasons(&self, ticket: &Ticket) -> BTreeMap<String, String> {
-        let Some(sites) = self.facts.eligibility.get(&ticket.id) else { return BTreeMap::new() };
+        let Some(sites) = self.member_state.eligibility.get(&ticket.id) else {
+            return BTreeMap::new();
+        };
         let describe = |e: &Result<SessionId, NotEligible>| {
             e.as_ref().err().map(ToString::to_string).unwrap_or_default()
         };
@@ -467,7 +477,7 @@ impl AgentSnapshot {
 
     fn attributes_by_site(&self, ticket: &Ticket) -> BTreeMap<String, String> {
         let of_ticket = ticket.attributes.iter().map(|((s, n), v)| (format!("{s}/{n}"), v.clone()));
-        let registry = self.facts.registry.as_ref();
+        let registry = self.member_state.registry.as_ref();
         let required = ticket.policy.required_attributes.keys().flat_map(|name| {
             let sites = registry.map(Registry::site_names).unwrap_or_default();
             sites.into_iter().filter_map(move |s| {

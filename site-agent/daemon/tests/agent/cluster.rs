@@ -147,12 +147,12 @@ impl AgentCluster {
     }
 
     /// Waits for the control socket first, because the agent may still be starting.
-    pub(crate) fn request(&self, site: &str, ask: &Value) -> Value {
+    pub(crate) fn request(&self, site: &str, body: &Value) -> Value {
         let socket = self.path(site).join("control.sock");
         Wait::new(&format!("{site} listens"), Duration::from_secs(10))
             .with_diagnostics(|| self.log_tails())
             .until(|| UnixStream::connect(&socket));
-        send_request(&socket, ask)
+        send_request(&socket, body)
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {

@@ -7,7 +7,7 @@ use tierce_tests::wait::{Wait, ok_if};
 
 use super::cluster::{AgentCluster, SITES};
 
-/// Generous, to allow for load: the awaited events take about a second on an idle machine.
+/// The awaited events take about a second on an idle machine. The rest allows for load.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) fn str_field<'a>(reply: &'a Value, key: &str) -> &'a str {
@@ -36,8 +36,8 @@ pub(crate) fn fetch_ticket(cluster: &AgentCluster, site: &str) -> Value {
     expect_reply(cluster, site, &serde_json::json!({"ask": "ticket", "name": "web"}), "ticket")
 }
 
-/// Polls until `predicate` accepts the status. Every poll also asserts that the sites do not
-/// overlap.
+/// Polls until `predicate` accepts the status. Every poll also asserts that the resource does not
+/// run at both sites.
 pub(crate) fn wait_for_status(
     cluster: &AgentCluster,
     site: &str,
@@ -55,7 +55,7 @@ pub(crate) fn wait_for_status(
         })
 }
 
-pub(crate) fn is_formed(status: &Value) -> bool {
+pub(crate) fn is_cluster_formed(status: &Value) -> bool {
     let has_sessions = |s: &Value| {
         s["members"].as_array().is_some_and(|members| {
             members.iter().filter(|m| m["role"] == "site").all(|m| m["session"].is_u64())
@@ -81,7 +81,7 @@ pub(crate) fn start_cluster(edit_config: impl Fn(&str, String) -> String) -> Age
             &cluster,
             site,
             "a cluster with both sessions and the file's ticket",
-            is_formed,
+            is_cluster_formed,
         );
     }
     cluster

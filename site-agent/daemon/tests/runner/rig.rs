@@ -18,10 +18,10 @@ use tierce_ticket::ids::{Term, TicketId};
 use tierce_ticket::time::HolderTime;
 use tokio::sync::mpsc;
 
-/// Generous, because other tests load the same machine.
+/// The timeout is generous, because other tests load the machine at the same time.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const WEB_TICKET: TicketId = TicketId(4);
-const ROLE_ENV_VAR: &str = "TIERCE_RUNNER_TEST_ROLE";
+const SUBPROCESS_ROLE_ENV_VAR: &str = "TIERCE_RUNNER_TEST_ROLE";
 
 pub(crate) fn holder_now() -> HolderTime {
     let boot_time = clock_gettime(ClockId::CLOCK_BOOTTIME).unwrap();
@@ -116,9 +116,8 @@ impl RunnerFixture {
             options.executor.runtime_unit_dir = None;
         }
         let (runner, events) = Runner::spawn(options).unwrap();
-        let holder_time = timing.usable_lease();
-        let site =
-            TestRunner { runner, events, received_events: vec![], lease_duration: holder_time };
+        let lease_duration = timing.usable_lease();
+        let site = TestRunner { runner, events, received_events: vec![], lease_duration };
         site.renew_lease();
         site
     }
@@ -159,13 +158,13 @@ impl TestRunner {
         });
     }
 
-    /// Renews for as long as the runtime lives.
+    /// Spawns a task that renews the lease every 200 ms until the tokio runtime is dropped.
     pub(crate) fn spawn_lease_renewal(&self) {
-        let (runner, holder_time) = (self.runner.clone(), self.lease_duration);
+        let (runner, lease_duration) = (self.runner.clone(), self.lease_duration);
         tokio::spawn(async move {
             loop {
                 runner.send_command(RunnerCommand::RenewLease {
-                    deadline: holder_now() + holder_time,
+                    deadline: holder_now() + lease_duration,
                 });
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
@@ -188,7 +187,8 @@ impl TestRunner {
         });
     }
 
-    /// Appends all events up to and including the match to `received_events`, except heartbeats.
+    /// Returns the next event that satisfies `predicate`. Every event read on the way, including
+    /// that one, is appended to `received_events`, unless it is `Alive`.
     pub(crate) async fn wait_for_event(
         &mut self,
         description: &str,
@@ -215,19 +215,19 @@ impl TestRunner {
     }
 
     pub(crate) async fn wait_until_started(&mut self, term: u64) {
-        self.wait_for_event(
-            "started",
-            |e| matches!(e, RunnerEvent::Started { ticket: WEB_TICKET, term: t, .. } if t.0 == term),
-        )
-        .await;
+        let is_started = |e: &RunnerEvent| {
+            matches!(e, RunnerEvent::Started { ticket: WEB_TICKET, term: t, .. }
+                if t.0 == term)
+        };
+        self.wait_for_event("started", is_started).await;
     }
 
     pub(crate) async fn wait_until_stopped(&mut self, term: u64) {
-        self.wait_for_event(
-            "stopped",
-            |e| matches!(e, RunnerEvent::Stopped { ticket: WEB_TICKET, term: t, .. } if t.0 == term),
-        )
-        .await;
+        let is_stopped = |e: &RunnerEvent| {
+            matches!(e, RunnerEvent::Stopped { ticket: WEB_TICKET, term: t, .. }
+                if t.0 == term)
+        };
+        self.wait_for_event("stopped", is_stopped).await;
     }
 
     pub(crate) async fn wait_for_ticket_view(
@@ -256,7 +256,7 @@ impl TestRunner {
     }
 }
 
-/// Single-threaded, like the daemon's runtime.
+/// Builds a single-threaded runtime, because the real agent uses one too.
 pub(crate) fn build_runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
@@ -277,7 +277,7 @@ pub(crate) fn dummy_ticket_toml(names: &[&str]) -> String {
 fn default_stop_command() -> Vec<String> {
     let exe = std::env::current_exe().unwrap();
     let script = format!(
-        "{ROLE_ENV_VAR}=stop-ticket CONFIG=\"$2\" TICKET=\"$4\" \
+        "{SUBPROCESS_ROLE_ENV_VAR}=stop-ticket CONFIG=\"$2\" TICKET=\"$4\" \
          exec {} --exact runner::rig::stop_ticket_subprocess_main",
         exe.display()
     );
@@ -287,7 +287,7 @@ fn default_stop_command() -> Vec<String> {
 /// Entry point of the guard's stop command. Does nothing in a normal test run.
 #[test]
 pub(crate) fn stop_ticket_subprocess_main() {
-    if std::env::var(ROLE_ENV_VAR).as_deref() != Ok("stop-ticket") {
+    if std::env::var(SUBPROCESS_ROLE_ENV_VAR).as_deref() != Ok("stop-ticket") {
         return;
     }
     let config = Config::load(Path::new(&std::env::var("CONFIG").unwrap())).unwrap();

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use tierce_agent::runner::{RunnerEvent, executor_settings, stop_ticket};
 use tierce_executor::record::{ResourceRecord, ResourceRecordStore};
-use tierce_executor::{ResourceSpec, Settings, file_lock};
+use tierce_executor::{ResourceSpec, Settings, lock_with_timeout};
 use tierce_tests::skip::has_root;
 use tierce_tests::wait::wait_for_async;
 use tierce_ticket::holder::StopReason;
 
 use super::rig::{RunnerFixture, WAIT_TIMEOUT, build_runtime, dummy_ticket_toml};
-use super::start_holding_agent;
+use super::start_agent_holding_web_ticket;
 
 /// A service that runs while the file `serving` exists. Its monitor reports "not running" as soon
 /// as a stop has begun. The stop succeeds if the shell command `drain` does.
@@ -91,7 +91,7 @@ fn lease_expiry_aborts_planned_stop() {
 #[test]
 fn probe_does_not_confirm_stop_for_guard_or_restarted_agent() {
     let fixture = draining_service_fixture("[ -e drained ]");
-    drop(start_holding_agent(&fixture));
+    drop(start_agent_holding_web_ticket(&fixture));
     build_runtime().block_on(async {
         assert!(stop_ticket(&fixture.load_config(), "web").await.is_err());
         let mut site = fixture.start_runner();
@@ -113,7 +113,7 @@ fn probe_does_not_confirm_stop_for_guard_or_restarted_agent() {
 fn removed_resource_that_may_be_running_blocks_ticket_stop() {
     for fault in ["failing stop", "uninstalled agent", "unreadable record"] {
         let mut fixture = draining_service_fixture("false");
-        drop(start_holding_agent(&fixture));
+        drop(start_agent_holding_web_ticket(&fixture));
         fixture.install_script("resource.d/test/new", "[ $1 != monitor ] || exit 7");
         let config =
             fixture.read_file("agent.toml").replace("job'", "new'").replace("job\"", "new\"");
@@ -146,7 +146,7 @@ fn removed_resource_that_may_be_running_blocks_ticket_stop() {
 #[test]
 fn renamed_resource_finishes_slow_stop_before_restart() {
     let mut fixture = draining_service_fixture("sleep 2");
-    drop(start_holding_agent(&fixture));
+    drop(start_agent_holding_web_ticket(&fixture));
     let script = "case $1 in start) [ ! -e DIR/serving ];; monitor) exit 7;; esac";
     fixture.install_script("resource.d/test/new", script);
     let config = fixture.read_file("agent.toml").replace("job'", "new'").replace("job\"", "new\"");
@@ -221,7 +221,8 @@ fn stop_ticket_uses_resource_records_when_pacemaker_hangs() {
     fixture.install_script("attrd_updater", "exec /bin/sleep 60");
     let config = fixture.load_config();
     let stop = || {
-        // Other tests run Pacemaker, and this command must not see their processes.
+        // The command gets its own PID namespace, so that it does not see the Pacemaker processes
+        // of other tests.
         let mut stop = Command::new("unshare");
         stop.args(["--pid", "--fork", "--mount-proc", "env"]);
         stop.arg(format!("PATH={}", fixture.dir.path().display()));
@@ -251,7 +252,9 @@ fn agent_refuses_unit_with_private_mount_namespace() {
     if !has_root() {
         return;
     }
-    // The shell is PID 1. The agent checks its mount namespace before it opens its config file.
+    // The outer shell is PID 1 of a new PID namespace and stands in for systemd. The agent checks
+    // its mount namespace before it opens its config file, so an error about `/none` means that the
+    // check passed.
     let stderr = |wrapper: &str, main_pid: &str| {
         let agent = env!("CARGO_BIN_EXE_tierce-agent");
         let script = format!(

@@ -61,15 +61,16 @@ tierce_ticket::keywords! {
 pub struct TicketRunPlan {
     /// In start order. Stops use the reverse order.
     pub resources: Vec<ResourceRunPlan>,
-    /// Names of the resources whose configured stop timeout must not be replaced by their unit's.
-    pub explicit_stop_timeouts: Vec<String>,
+    /// These resources, by name, keep their configured stop timeout. Other resources derive the
+    /// timeout from their systemd unit.
+    pub resources_with_explicit_stop_timeout: Vec<String>,
     /// Endpoints are service addresses, routes and DNS names.
     pub has_endpoints: bool,
     /// If set, nothing starts until the guard has acknowledged the ticket.
     pub requires_guard: bool,
     /// If set, every start fails at once with this reason.
     pub start_refusal: Option<String>,
-    /// B in protocol.md: the time from the guard's intervention until its last resort.
+    /// The time from the guard's intervention until its last resort (B in docs/protocol.md).
     pub stop_budget: Duration,
 }
 
@@ -79,7 +80,8 @@ pub enum Input {
     Run(Term),
     /// Like `Run`, but pending settings are applied first if nothing is running.
     RunReconfigured(Term),
-    /// An urgent stop. The guard intervenes at `stop_at`.
+    /// An urgent stop, in which all resources share the stop budget. If the stop is unfinished at
+    /// `stop_at`, the guard intervenes.
     Stop {
         term: Term,
         stop_at: HolderTime,
@@ -95,15 +97,15 @@ pub enum Input {
     PrepareTakeover,
     /// Retries an abandoned start.
     Retry,
-    /// Like `Retry`, with new settings. Everything stops first, so that they can be applied.
+    /// Like `Retry`, but stops all resources first, so that new settings can be applied.
     Reconfigure,
     ActionFinished {
         resource_index: usize,
-        serial: u64,
+        operation_id: u64,
         result: ResourceActionResult,
     },
     EndpointsOpened {
-        serial: u64,
+        operation_id: u64,
         outcome: Result<(), String>,
     },
     /// The ticket cannot be held here: its endpoints belong to another holder, or the guard refuses
@@ -111,7 +113,7 @@ pub enum Input {
     AbandonStart(String),
     /// After an error, the endpoints may still be open.
     EndpointsClosed {
-        serial: u64,
+        operation_id: u64,
         outcome: Result<(), String>,
     },
     GuardArmed(Term),
@@ -122,13 +124,13 @@ pub enum Input {
     Tick,
 }
 
-/// An action that the driver performs on behalf of the state machine.
+/// An action that the state machine asks its caller to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// The driver must always respond with `ActionFinished` and the same serial.
+    /// The caller must always respond with an `ActionFinished` that has the same `operation_id`.
     RunAction {
         resource_index: usize,
-        serial: u64,
+        operation_id: u64,
         action: Action,
         timeout: Duration,
         term: Term,
@@ -138,12 +140,12 @@ pub enum Effect {
         resource_index: usize,
     },
     OpenEndpoints {
-        serial: u64,
+        operation_id: u64,
         term: Term,
     },
-    /// The driver must first cancel an opening in progress.
+    /// If an `OpenEndpoints` is still in progress, the caller must cancel it first.
     CloseEndpoints {
-        serial: u64,
+        operation_id: u64,
     },
     WithdrawRoute,
     ArmGuard(Term),
@@ -162,7 +164,8 @@ pub enum LifecycleEvent {
     Stopped { term: Term, elapsed: Duration },
     /// A resource may still be running. The stop is being retried.
     StopFailed { term: Term, reason: String },
-    /// An unrequested stop that was reported as failed has now succeeded.
+    /// A stop that was reported as failed has now succeeded. Replaces `Stopped` if the state
+    /// machine began the stop on its own, without a command.
     StopRecovered,
     /// A message about one resource. `is_probe_fault` marks a failed probe, or a resource that was
     /// found running without its ticket.
@@ -177,7 +180,8 @@ enum Goal {
         adopt_until: HolderTime,
     },
     Up,
-    /// `is_requested` means that the holder is waiting for a `Stopped` event.
+    /// `reset_at` is when the guard's last resort is due. `is_requested` means that the agent is
+    /// waiting for a `Stopped` event.
     Down {
         reset_at: HolderTime,
         is_requested: bool,
@@ -188,9 +192,9 @@ enum Goal {
 enum EndpointState {
     Unknown,
     Closed,
-    Opening { serial: u64, term: Term },
+    Opening { operation_id: u64, term: Term },
     Open { term: Term },
-    Closing { serial: u64 },
+    Closing { operation_id: u64 },
     CloseFailed { retry_at: HolderTime },
 }
 
@@ -222,15 +226,17 @@ pub struct TicketStateMachine {
     is_goal_reached: bool,
     /// Set while the start is abandoned. Only a new command or a retry clears the error.
     start_error: Option<String>,
-    /// `Run` is still in force: the goal is down only until the settings are replaced.
+    /// Set while the resources are stopped only to apply new settings. The `Run` command still
+    /// holds, so they start again afterwards.
     is_reconfiguring: bool,
-    /// D − W − B: the lease requires the stop to start by this time.
+    /// The lease requires the stop to start by this time: the lease deadline minus the watchdog
+    /// margin and the stop budget (D − W − B).
     stop_at: HolderTime,
     /// Cleared if the lease expires during the stop, which then becomes urgent.
     is_stop_planned: bool,
     stop_error: Option<String>,
     reported_stop_failure: StopFailureLevel,
-    last_serial: u64,
+    last_operation_id: u64,
     effects: VecDeque<Effect>,
 }
 
@@ -238,12 +244,12 @@ impl TicketStateMachine {
     /// Probes all resources. Those found running are stopped at `adopt_until`, unless a command
     /// arrives first.
     pub fn new(plan: TicketRunPlan, now: HolderTime, adopt_until: HolderTime) -> Self {
-        let parts = plan.resources.iter().map(|_| TrackedResource::default()).collect();
+        let resources = plan.resources.iter().map(|_| TrackedResource::default()).collect();
         let endpoint =
             if plan.has_endpoints { EndpointState::Unknown } else { EndpointState::Closed };
         let mut machine = Self {
             plan,
-            resources: parts,
+            resources,
             goal: Goal::Unknown { adopt_until },
             term: Term(0),
             endpoint_state: endpoint,
@@ -256,7 +262,7 @@ impl TicketStateMachine {
             is_stop_planned: false,
             stop_error: None,
             reported_stop_failure: StopFailureLevel::None,
-            last_serial: 0,
+            last_operation_id: 0,
             effects: VecDeque::new(),
         };
         machine.reconcile(now);
@@ -273,7 +279,7 @@ impl TicketStateMachine {
         &self.resources
     }
 
-    /// The plan may only be replaced in this state.
+    /// `replace_plan` may only be called while this is `true`.
     pub fn is_stopped_and_idle(&self) -> bool {
         let idle = |p: &TrackedResource| p.in_flight.is_none();
         matches!(self.goal, Goal::Down { .. })
@@ -281,7 +287,7 @@ impl TicketStateMachine {
             && self.resources.iter().all(idle)
     }
 
-    /// While this holds, the driver must keep the ticket's lease and endpoints.
+    /// While this is `true`, the caller must maintain the ticket's lease and endpoints.
     pub fn should_run(&self) -> bool {
         self.goal == Goal::Up
     }
@@ -358,8 +364,8 @@ impl TicketStateMachine {
                 };
                 let last_resort_at =
                     (self.reported_stop_failure != StopFailureLevel::Overdue).then_some(*reset_at);
-                let lapse = self.is_stop_planned.then_some(self.stop_at);
-                retries.chain(endpoint).chain(last_resort_at).chain(lapse).min()
+                let lease_expires_at = self.is_stop_planned.then_some(self.stop_at);
+                retries.chain(endpoint).chain(last_resort_at).chain(lease_expires_at).min()
             }
         }
     }
@@ -374,26 +380,27 @@ impl TicketStateMachine {
             }
             Input::TicketLost(term) => {
                 if term >= self.term && (self.needs_renewals() || self.is_reconfiguring) {
-                    self.begin_urgent_stop(now, now, true); // a ticket that is not ours has no lease
+                    // A lost ticket has no lease left, so the stop is due at once.
+                    self.begin_urgent_stop(now, now, true);
                 }
             }
             Input::PrepareTakeover => self.prepare_takeover(now),
             Input::RunReconfigured(term) => self.handle_run_reconfigured(now, term),
             Input::Retry => self.retry_start(now),
             Input::Reconfigure => self.stop_for_reconfigure(now),
-            Input::ActionFinished { resource_index: resource, serial, result } => {
-                self.handle_action_result(now, resource, serial, result);
+            Input::ActionFinished { resource_index: resource, operation_id, result } => {
+                self.handle_action_result(now, resource, operation_id, result);
             }
-            Input::EndpointsOpened { serial, outcome } => {
-                self.handle_endpoints_opened(serial, outcome);
+            Input::EndpointsOpened { operation_id, outcome } => {
+                self.handle_endpoints_opened(operation_id, outcome);
             }
             Input::AbandonStart(reason) => {
                 if self.goal == Goal::Up {
                     self.abandon_start(reason);
                 }
             }
-            Input::EndpointsClosed { serial, outcome } => {
-                self.handle_endpoints_closed(now, serial, outcome);
+            Input::EndpointsClosed { operation_id, outcome } => {
+                self.handle_endpoints_closed(now, operation_id, outcome);
             }
             Input::GuardArmed(term) => {
                 if self.guard_state == GuardState::ArmRequested(term) {
@@ -453,11 +460,13 @@ impl TicketStateMachine {
         &mut self,
         now: HolderTime,
         index: usize,
-        serial: u64,
+        operation_id: u64,
         result: ResourceActionResult,
     ) {
         let Some(resource) = self.resources.get_mut(index) else { return };
-        let Some(pending) = resource.in_flight.take_if(|pending| pending.serial == serial) else {
+        let Some(pending) =
+            resource.in_flight.take_if(|pending| pending.operation_id == operation_id)
+        else {
             return;
         };
         resource.stop_retry_at = None;
@@ -553,10 +562,10 @@ impl TicketStateMachine {
             ResourceRunState::Stopped | ResourceRunState::Unknown
         );
         if may_be_running && self.is_goal_reached && matches!(self.goal, Goal::Down { .. }) {
-            let what = "resource is running without its ticket; stopping it".to_owned();
+            let message = "resource is running without its ticket; stopping it".to_owned();
             self.notify_agent(LifecycleEvent::ResourceMessage {
                 resource_index: index,
-                message: what,
+                message,
                 is_probe_fault: true,
             });
             self.begin_urgent_stop(now, now, false);
@@ -575,10 +584,10 @@ impl TicketStateMachine {
         let (name, max_restarts) = (plan.name.clone(), plan.max_restarts);
         let resource = &mut self.resources[index];
         resource.failure_count += 1;
-        let what = format!("{action} failed: {reason}");
+        let message = format!("{action} failed: {reason}");
         self.notify_agent(LifecycleEvent::ResourceMessage {
             resource_index: index,
-            message: what,
+            message,
             is_probe_fault: action == Action::Probe,
         });
         match (&self.goal, action) {
@@ -600,7 +609,8 @@ impl TicketStateMachine {
                 resource.has_stop_failed = true;
                 let error = format!("{name} does not stop: {reason}");
                 self.report_first_stop_failure(&error);
-                // Status follows one resource only, because the ledger records each change.
+                // The status shows the error of only one resource. Alternating errors would flood
+                // the ledger, which records each change.
                 let is_blocking =
                     |p: &TrackedResource| p.has_stop_failed && p.state != ResourceRunState::Stopped;
                 if self.resources.iter().rposition(is_blocking) == Some(index) {
@@ -627,17 +637,18 @@ impl TicketStateMachine {
         }
     }
 
-    fn handle_endpoints_opened(&mut self, serial: u64, outcome: Result<(), String>) {
-        let EndpointState::Opening { serial: expected_serial, term } = self.endpoint_state else {
+    fn handle_endpoints_opened(&mut self, operation_id: u64, outcome: Result<(), String>) {
+        let EndpointState::Opening { operation_id: expected_id, term } = self.endpoint_state else {
             return;
         };
-        if expected_serial != serial {
+        if expected_id != operation_id {
             return;
         }
         match outcome {
             Ok(()) => self.endpoint_state = EndpointState::Open { term },
             Err(reason) => {
-                self.endpoint_state = EndpointState::Unknown; // may be partly open, so it still needs closing
+                // The endpoints may be partly open, so they still need closing.
+                self.endpoint_state = EndpointState::Unknown;
                 if self.goal == Goal::Up {
                     self.abandon_start(format!("cannot bring up the service address: {reason}"));
                 }
@@ -648,10 +659,10 @@ impl TicketStateMachine {
     fn handle_endpoints_closed(
         &mut self,
         now: HolderTime,
-        serial: u64,
+        operation_id: u64,
         outcome: Result<(), String>,
     ) {
-        if self.endpoint_state != (EndpointState::Closing { serial }) {
+        if self.endpoint_state != (EndpointState::Closing { operation_id }) {
             return;
         }
         match outcome {
@@ -668,7 +679,7 @@ impl TicketStateMachine {
         }
     }
 
-    /// Does nothing if the resource already has an action in flight (`one-action`).
+    /// Does nothing if the resource already has an action in flight (invariant `one-action`).
     fn dispatch_action(&mut self, now: HolderTime, index: usize, action: Action) {
         if self.resources[index].in_flight.is_some() {
             return;
@@ -686,11 +697,11 @@ impl TicketStateMachine {
             Action::Stop | Action::Drain => self.stop_timeout(now, index),
             Action::Probe | Action::Monitor => (plan.monitor_timeout, false),
         };
-        let serial = self.next_serial();
+        let operation_id = self.next_operation_id();
         let resource = &mut self.resources[index];
         resource.in_flight = Some(resource::InFlightAction {
             action,
-            serial,
+            operation_id,
             relies_on_lease_renewal: needs_renewal,
             is_cancelled: false,
         });
@@ -700,7 +711,7 @@ impl TicketStateMachine {
         let term = self.term;
         self.effects.push_back(Effect::RunAction {
             resource_index: index,
-            serial,
+            operation_id,
             action,
             timeout,
             term,
@@ -745,8 +756,8 @@ impl TicketStateMachine {
         self.effects.push_back(Effect::NotifyAgent(event));
     }
 
-    fn next_serial(&mut self) -> u64 {
-        self.last_serial += 1;
-        self.last_serial
+    fn next_operation_id(&mut self) -> u64 {
+        self.last_operation_id += 1;
+        self.last_operation_id
     }
 }

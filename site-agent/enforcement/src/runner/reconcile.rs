@@ -64,7 +64,7 @@ impl TicketStateMachine {
     /// Starts or restarts the resources one at a time. Returns `true` once all are running and the
     /// endpoints may be opened.
     fn ensure_resources_running(&mut self, now: HolderTime) -> bool {
-        // First stop what a failure has marked for a restart, in reverse order.
+        // Before any start, stop the resources that are marked for a restart, in reverse order.
         if let Some(index) =
             (0..self.resources.len()).rev().find(|i| self.resources[*i].needs_restart)
         {
@@ -99,7 +99,7 @@ impl TicketStateMachine {
                 | ResourceRunState::Unknown => return false,
             }
         }
-        // Resources that the guard does not know may keep running, but get no new endpoints.
+        // While the guard is not armed, open endpoints stay open, but closed ones are not opened.
         may_start || matches!(self.endpoint_state, EndpointState::Open { .. })
     }
 
@@ -112,9 +112,9 @@ impl TicketStateMachine {
             | EndpointState::Unknown
             | EndpointState::Closed
             | EndpointState::CloseFailed { .. } => {
-                let serial = self.next_serial();
-                self.endpoint_state = EndpointState::Opening { serial, term };
-                self.effects.push_back(Effect::OpenEndpoints { serial, term });
+                let operation_id = self.next_operation_id();
+                self.endpoint_state = EndpointState::Opening { operation_id, term };
+                self.effects.push_back(Effect::OpenEndpoints { operation_id, term });
                 false
             }
         }
@@ -137,7 +137,9 @@ impl TicketStateMachine {
         if matches!(self.endpoint_state, EndpointState::Closing { .. })
             && self.reported_stop_failure == StopFailureLevel::None
         {
-            return; // close the gate first, but do not wait again after a failure
+            // The endpoints close before the resources stop. After a failure, the stops no longer
+            // wait for that.
+            return;
         }
         for index in (0..self.resources.len()).rev() {
             let resource = &self.resources[index];
@@ -150,7 +152,8 @@ impl TicketStateMachine {
             let is_settled =
                 resource.state == ResourceRunState::Stopped && resource.in_flight.is_none();
             if !is_settled && !resource.has_stop_failed {
-                break; // keep the reverse order, but skip a resource whose stop has failed
+                // Earlier resources wait for this one, unless its stop has failed.
+                break;
             }
         }
         let is_stopped =
@@ -193,9 +196,9 @@ impl TicketStateMachine {
             }
         };
         if due {
-            let serial = self.next_serial();
-            self.endpoint_state = EndpointState::Closing { serial };
-            self.effects.push_back(Effect::CloseEndpoints { serial });
+            let operation_id = self.next_operation_id();
+            self.endpoint_state = EndpointState::Closing { operation_id };
+            self.effects.push_back(Effect::CloseEndpoints { operation_id });
         }
     }
 

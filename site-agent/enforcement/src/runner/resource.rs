@@ -18,7 +18,7 @@ pub struct ResourceRunPlan {
     pub monitor_timeout: Duration,
     /// `None` disables recurring monitors.
     pub monitor_interval: Option<Duration>,
-    /// One more failure than this abandons the start.
+    /// If the resource fails again after this many restarts, the ticket's start is abandoned.
     pub max_restarts: u32,
     /// The resource represents the site's whole cluster, so a planned stop drains it first.
     pub is_cluster: bool,
@@ -101,8 +101,9 @@ pub enum ResourceRunState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct InFlightAction {
     pub(crate) action: Action,
-    pub(crate) serial: u64,
-    /// The action's timeout may exceed the current lease.
+    pub(crate) operation_id: u64,
+    /// Set if the action's timeout may outlast the current lease. Such an action is cancelled if
+    /// the lease expires.
     pub(crate) relies_on_lease_renewal: bool,
     pub(crate) is_cancelled: bool,
 }
@@ -119,9 +120,10 @@ pub struct TrackedResource {
     pub(crate) observed_at: HolderTime,
     /// The resource must be stopped before anything else is started.
     pub(crate) needs_restart: bool,
-    /// The stop is being retried, and the other resources do not wait for it.
+    /// While this is set, the resource's stop is being retried, and the stops of other resources do
+    /// not wait for it.
     pub(crate) has_stop_failed: bool,
-    /// Cleared at the start of each stop of the ticket.
+    /// Set when a `Drain` action succeeds, and cleared when the ticket's next stop begins.
     pub(crate) is_drained: bool,
     pub(crate) stop_retry_at: Option<HolderTime>,
     /// Set if the last probe failed, or found the resource running at a standby.

@@ -1,5 +1,5 @@
 //! Retries of an abandoned start, and restarts with new settings. Nothing here starts a resource
-//! unless `Run` is in force (R13).
+//! unless the agent's latest command was to run the ticket (rule R13).
 
 use tierce_ticket::ids::Term;
 use tierce_ticket::time::HolderTime;
@@ -16,7 +16,8 @@ impl TicketStateMachine {
         }
         (self.is_goal_reached, self.goal_set_at) = (false, now);
         if matches!(self.endpoint_state, EndpointState::Open { .. }) {
-            self.endpoint_state = EndpointState::Unknown; // a name server may have refused this term
+            // Open the endpoints again, because a DNS server may have refused this term's update.
+            self.endpoint_state = EndpointState::Unknown;
         }
         let mut failed = false;
         for resource in &mut self.resources {
@@ -24,8 +25,9 @@ impl TicketStateMachine {
             failed |= resource.state == ResourceRunState::Failed;
             resource.needs_restart = failed && resource.state != ResourceRunState::Stopped;
         }
-        // A site's cluster is the last resource, and can fail without a failed action. Only a start
-        // shows whether it has recovered. For any other running resource, a start is a no-op.
+        // If all resources seem to run, start the last one again. It may represent the site's
+        // cluster, which can fail without a failed action, and only a start shows whether the
+        // cluster has recovered. For any other running resource, a start is a no-op.
         let are_all_running =
             self.resources.iter().all(|resource| resource.state == ResourceRunState::Running);
         if let Some(last) = self.resources.len().checked_sub(1)
@@ -37,8 +39,8 @@ impl TicketStateMachine {
         }
     }
 
-    /// The driver then replaces the plan and calls `resume_after_reconfigure`. Only applies to an
-    /// abandoned start.
+    /// Does nothing unless the start was abandoned. Once the resources have stopped, the caller
+    /// replaces the plan and calls `resume_after_reconfigure`.
     pub(super) fn stop_for_reconfigure(&mut self, now: HolderTime) {
         if self.goal == Goal::Up && self.start_error.is_some() {
             self.begin_urgent_stop(now, now + self.plan.stop_budget, false);
@@ -48,8 +50,8 @@ impl TicketStateMachine {
 
     /// Resources that are already running are adopted with their old settings.
     pub(super) fn handle_run_reconfigured(&mut self, now: HolderTime, term: Term) {
-        // Right after a plan replacement, the resources of a stopped ticket have not been probed
-        // yet.
+        // Check the phase too: right after `replace_plan`, the resources of a stopped ticket are in
+        // the state `Unknown`.
         let stopped = self.phase() == RunPhase::Stopped
             || self.resources.iter().all(|resource| resource.state == ResourceRunState::Stopped);
         if term < self.term || self.goal == Goal::Up || !stopped {

@@ -20,12 +20,12 @@ use crate::limits::{
 use crate::mutants::{Bug, is_active};
 
 impl TicketStateMachine {
-    /// The driver must call this before each input, so that the machine sees renewals.
+    /// Must be called before each input, so that the state machine sees lease renewals.
     pub fn set_lease_stop_at(&mut self, stop_at: HolderTime) {
         self.stop_at = stop_at;
     }
 
-    /// Returns `true` if an expired lease may be blocking a start. The driver must then send a
+    /// Returns `true` if an expired lease may be blocking a start. The caller must then send a
     /// `Tick` after the next renewal.
     pub fn awaits_renewal(&self, now: HolderTime) -> bool {
         self.should_run()
@@ -33,16 +33,17 @@ impl TicketStateMachine {
             && self.resources.iter().any(|resource| resource.state != ResourceRunState::Running)
     }
 
-    /// Checked before each start (C6): after a freeze, an action's result can arrive before the
-    /// stop command.
+    /// Checked before each start (rule C6). If this process was frozen past the lease, an action's
+    /// result can arrive before the stop command, and would trigger the next start.
     pub(super) fn has_lease_expired(&self, now: HolderTime) -> bool {
         self.stop_at != HolderTime::default() && now >= self.stop_at
     }
 
-    /// Adapts a default timeout, so that a planned stop kills nothing that systemd would wait for.
+    /// Derives the resource's stop timeout from its unit's `timeout`, so that a planned stop kills
+    /// nothing that systemd would wait for. An explicitly configured stop timeout is kept.
     pub fn set_unit_stop_timeout(&mut self, index: usize, timeout: Duration) {
         let resource = &mut self.plan.resources[index];
-        if !self.plan.explicit_stop_timeouts.contains(&resource.name) {
+        if !self.plan.resources_with_explicit_stop_timeout.contains(&resource.name) {
             resource.stop_timeout =
                 (timeout + UNIT_STOP_MARGIN).clamp(DEFAULT_STOP_TIMEOUT, MAX_UNIT_STOP_TIMEOUT);
         }
@@ -54,12 +55,14 @@ impl TicketStateMachine {
         local.map(|resource| resource.stop_timeout).fold(cluster_timeout, Duration::saturating_add)
     }
 
-    /// While this holds, the driver must forward renewals to everything that enforces the lease.
+    /// While this is `true`, the caller must forward renewals to everything that enforces the
+    /// lease.
     pub fn needs_renewals(&self) -> bool {
         self.should_run() || (self.is_in_planned_stop() && !is_active(Bug::PlannedStopUnrenewed))
     }
 
-    /// The site's cluster needs the lease until it is drained.
+    /// Returns `true` while a planned stop waits for the site's cluster to stop its resources. The
+    /// cluster's nodes need lease renewals during that time.
     pub fn is_draining(&self) -> bool {
         (0..self.resources.len()).any(|index| {
             self.resources[index].state != ResourceRunState::Stopped
@@ -108,8 +111,8 @@ impl TicketStateMachine {
                 self.notify_agent(LifecycleEvent::Stopped { term, elapsed: Duration::ZERO });
             }
             goal => {
-                // Without a new arming, the guard would keep the deadline set by the previous
-                // agent.
+                // After an agent restart, arm the guard again. Otherwise it would enforce the
+                // previous agent's deadline and cut the planned stop short.
                 if is_planned
                     && self.plan.requires_guard
                     && !all_stopped
@@ -162,8 +165,9 @@ impl TicketStateMachine {
                 resource.stop_retry_at = None;
             }
         }
-        // A resource's stop may still succeed within the budget. The wait for a cluster ends at
-        // once, because its urgent stop takes other steps.
+        // An ordinary stop action continues until the stop budget is used up, because it may still
+        // succeed. A cluster's action is cancelled at once, because an urgent stop of a cluster
+        // takes different steps than a planned one.
         let is_overdue = now >= *reset_at;
         for index in 0..self.resources.len() {
             if self.resources[index]
@@ -182,11 +186,12 @@ impl TicketStateMachine {
         if must_drain && self.is_in_planned_stop() { Action::Drain } else { Action::Stop }
     }
 
-    /// Also returns whether the timeout relies on further renewals of the lease.
+    /// Returns the timeout, and whether that timeout relies on further renewals of the lease.
     pub(super) fn stop_timeout(&self, now: HolderTime, index: usize) -> (Duration, bool) {
         let (plan, budget) = (&self.plan.resources[index], self.plan.stop_budget);
         let urgent_timeout = plan.stop_timeout.min(budget);
-        // A stop that is always killed at the same point would never succeed.
+        // Retries get ever more time, because a slow stop that is always killed after the same
+        // timeout would never succeed.
         let retry_timeout = if self.resources[index].has_stop_failed {
             now.since(self.goal_set_at).min(MAX_STOP_RETRY_TIMEOUT)
         } else {
@@ -199,8 +204,8 @@ impl TicketStateMachine {
             Goal::Down { reset_at, .. } if now < reset_at => {
                 (urgent_timeout.min(reset_at.since(now)).max(MIN_STOP_TIMEOUT), false)
             }
-            // A stop during a restart. A cluster is excluded because it gets no renewals while it
-            // restarts.
+            // A stop during a restart gets the resource's full timeout. A cluster does not, because
+            // it receives no lease renewals while it restarts.
             Goal::Up if !plan.is_cluster => (plan.stop_timeout, plan.stop_timeout > budget),
             _ => (urgent_timeout.max(retry_timeout), false),
         }

@@ -30,7 +30,7 @@ fn plan_with_resources(names: &[&str]) -> TicketRunPlan {
     };
     TicketRunPlan {
         resources: names.iter().map(resource).collect(),
-        explicit_stop_timeouts: vec!["a".to_owned()],
+        resources_with_explicit_stop_timeout: vec!["a".to_owned()],
         has_endpoints: true,
         requires_guard: true,
         start_refusal: None,
@@ -136,7 +136,9 @@ impl FakeNode {
     fn apply_effect(&mut self, effect: Effect) {
         let name = |resource: usize| ["a", "b", "c", "d"][resource];
         match effect {
-            Effect::RunAction { resource_index: resource, serial, action, timeout, .. } => {
+            Effect::RunAction {
+                resource_index: resource, operation_id, action, timeout, ..
+            } => {
                 self.last_action_timeout = timeout;
                 assert_eq!(
                     self.in_flight[resource],
@@ -147,7 +149,7 @@ impl FakeNode {
                 if action == Action::Start {
                     assert!(self.is_guard_armed, "no-start-without-order: guard");
                 }
-                self.in_flight[resource] = Some((serial, action));
+                self.in_flight[resource] = Some((operation_id, action));
                 self.effect_log.push(format!("{action} {}", name(resource)));
                 if !self.blocking_actions.contains(&(resource, action)) {
                     self.finish_action(resource);
@@ -155,24 +157,24 @@ impl FakeNode {
             }
             Effect::CancelAction { resource_index: resource } => {
                 // The action may already have finished while the cancellation was queued.
-                let Some((serial, action)) = self.in_flight[resource].take() else { return };
+                let Some((operation_id, action)) = self.in_flight[resource].take() else { return };
                 self.effect_log.push(format!("cancel {action} {}", name(resource)));
-                self.send_action_result(resource, serial, ResourceActionResult::Cancelled);
+                self.send_action_result(resource, operation_id, ResourceActionResult::Cancelled);
             }
-            Effect::OpenEndpoints { serial, term } => {
+            Effect::OpenEndpoints { operation_id, term } => {
                 self.effect_log.push(format!("open {term}"));
                 self.endpoint_open = true;
                 self.machine.handle_input(
                     at_ms(self.now_ms),
-                    Input::EndpointsOpened { serial, outcome: Ok(()) },
+                    Input::EndpointsOpened { operation_id, outcome: Ok(()) },
                 );
             }
-            Effect::CloseEndpoints { serial } => {
+            Effect::CloseEndpoints { operation_id } => {
                 self.effect_log.push("shut".to_owned());
                 self.endpoint_open = false;
                 self.machine.handle_input(
                     at_ms(self.now_ms),
-                    Input::EndpointsClosed { serial, outcome: Ok(()) },
+                    Input::EndpointsClosed { operation_id, outcome: Ok(()) },
                 );
             }
             Effect::WithdrawRoute => self.effect_log.push("withdraw".to_owned()),
@@ -200,9 +202,10 @@ impl FakeNode {
         }
     }
 
-    /// Uses a scripted result if there is one.
+    /// Takes the result from `scripted_results` if an entry matches. Otherwise the action behaves
+    /// like that of a healthy resource.
     fn finish_action(&mut self, resource: usize) {
-        let (serial, action) = self.in_flight[resource].take().expect("an action under way");
+        let (operation_id, action) = self.in_flight[resource].take().expect("an action under way");
         let scripted =
             self.scripted_results.iter().position(|(p, a, _)| (*p, *a) == (resource, action));
         let result = match scripted.and_then(|i| self.scripted_results.remove(i)) {
@@ -220,13 +223,18 @@ impl FakeNode {
             (Action::Stop, ResourceActionResult::Ok) => self.running[resource] = false,
             _ => {}
         }
-        self.send_action_result(resource, serial, result);
+        self.send_action_result(resource, operation_id, result);
     }
 
-    fn send_action_result(&mut self, resource: usize, serial: u64, result: ResourceActionResult) {
+    fn send_action_result(
+        &mut self,
+        resource: usize,
+        operation_id: u64,
+        result: ResourceActionResult,
+    ) {
         self.machine.handle_input(
             at_ms(self.now_ms),
-            Input::ActionFinished { resource_index: resource, serial, result },
+            Input::ActionFinished { resource_index: resource, operation_id, result },
         );
     }
 
@@ -574,9 +582,11 @@ proptest! {
     #[test]
     fn random_schedules_preserve_invariants_and_converge(steps in schedule_strategy()) {
         let mut plan = plan_with_resources(&["a", "b", "c"]);
-        (plan.resources[1].stop_timeout, plan.resources[2].is_cluster) = (Duration::from_secs(100), true);
+        plan.resources[1].stop_timeout = Duration::from_secs(100);
+        plan.resources[2].is_cluster = true;
         let mut node = FakeNode::new(plan);
-        let all_actions = [Action::Probe, Action::Start, Action::Stop, Action::Drain, Action::Monitor];
+        let all_actions =
+            [Action::Probe, Action::Start, Action::Stop, Action::Drain, Action::Monitor];
         node.blocking_actions = (0..3).flat_map(|p| all_actions.map(|a| (p, a))).collect();
         for step in steps {
             match step {
@@ -585,7 +595,10 @@ proptest! {
                 TestStep::PlannedStop(t) => node.request_planned_stop(t),
                 TestStep::Renew => node.renew_lease(),
                 TestStep::TicketLost(t) => node.send_input(Input::TicketLost(Term(t))),
-                TestStep::FinishAction(p) if node.in_flight[p].is_some() => { node.finish_action(p); node.drain_effects(); }
+                TestStep::FinishAction(p) if node.in_flight[p].is_some() => {
+                    node.finish_action(p);
+                    node.drain_effects();
+                }
                 TestStep::FailAction(p) if node.in_flight[p].is_some() => {
                     let action = node.in_flight[p].map(|u| u.1).expect("an action in flight");
                     node.scripted_results.push_back((p, action, retryable_failure("injected")));
@@ -594,7 +607,10 @@ proptest! {
                 }
                 TestStep::CrashResource(p) => node.running[p] = false,
                 TestStep::Wait(ms) => node.advance_ms(ms),
-                TestStep::GuardLost => { node.is_guard_armed = false; node.send_input(Input::GuardLost); }
+                TestStep::GuardLost => {
+                    node.is_guard_armed = false;
+                    node.send_input(Input::GuardLost);
+                }
                 TestStep::ExternalChange => node.send_input(Input::ExternalChange),
                 TestStep::Retry => node.send_input(Input::Retry),
                 TestStep::PrepareTakeover => node.send_input(Input::PrepareTakeover),
@@ -615,13 +631,15 @@ proptest! {
             finish(&mut node);
             node.advance_ms(5_000);
         }
-        let stopped = matches!(node.events.last(), Some(LifecycleEvent::Stopped { term: Term(9), .. }));
+        let stopped =
+            matches!(node.events.last(), Some(LifecycleEvent::Stopped { term: Term(9), .. }));
         prop_assert!(stopped, "{:?}", node.events);
         node.renew_lease();
         node.request_run(10);
         finish(&mut node);
         node.advance_ms(100);
-        let started = matches!(node.events.last(), Some(LifecycleEvent::Started { term: Term(10), .. }));
+        let started =
+            matches!(node.events.last(), Some(LifecycleEvent::Started { term: Term(10), .. }));
         prop_assert!(started, "{:?}", node.events);
         prop_assert!(node.running.iter().all(|r| *r) && node.endpoint_open);
     }

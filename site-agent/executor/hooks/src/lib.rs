@@ -133,7 +133,7 @@ fn deliver_with_retries(queue: &Mutex<HookQueue>, event: &EnvVars) -> bool {
             std::thread::sleep(RETRY_DELAY);
         }
         let hook = lock_ignoring_poison(queue).hook.clone();
-        let program::HookResult { failure, output } = hook.run(event);
+        let program::HookResult { failure, last_output_line: output } = hook.run(event);
         if let Some(failure) = &failure {
             tracing::warn!(name = hook.name, failure, output, "alert delivery failed");
         }

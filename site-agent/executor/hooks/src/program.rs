@@ -1,4 +1,4 @@
-//! Runs a hook once, without the privileges of the daemon.
+//! Runs a hook once, with a clean environment, at low priority, and as the user chosen by `RunAs`.
 
 use std::ffi::CString;
 use std::io;
@@ -34,7 +34,8 @@ pub struct Hook {
 pub enum RunAs {
     Daemon,
     User(String),
-    /// Never root: `hacluster`, or `nobody` on a machine without that account.
+    /// If the daemon is root, the hook runs as `hacluster`, or as `nobody` on a machine without
+    /// that account. Otherwise the hook runs as the daemon's user.
     Unprivileged,
 }
 
@@ -56,7 +57,7 @@ impl RunAs {
 pub(crate) struct HookResult {
     pub(crate) failure: Option<String>,
     /// The last non-empty line of stderr, or else of stdout.
-    pub(crate) output: String,
+    pub(crate) last_output_line: String,
 }
 
 impl Hook {
@@ -65,7 +66,7 @@ impl Hook {
             Ok(outcome) => outcome,
             Err(e) => {
                 let failure = Some(format!("cannot start the program: {e}"));
-                return HookResult { failure, output: String::new() };
+                return HookResult { failure, last_output_line: String::new() };
             }
         };
         let failure = match (outcome.exit_code, outcome.signal) {
@@ -77,7 +78,7 @@ impl Hook {
         let last_line =
             outcome.stdout.lines().chain(outcome.stderr.lines()).rfind(|l| !l.is_empty());
         let output = last_line.unwrap_or_default().chars().take(MAX_OUTPUT_CHARS).collect();
-        HookResult { failure, output }
+        HookResult { failure, last_output_line: output }
     }
 
     fn spawn_and_wait(&self, event: &EnvVars) -> io::Result<Outcome> {

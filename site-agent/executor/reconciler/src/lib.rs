@@ -28,7 +28,8 @@ pub trait RepairTarget: Send + 'static {
     /// The value of the metric's label `kind`.
     const KIND: &'static str;
 
-    /// Runs one pass. Must neither block the thread nor undo a concurrent change.
+    /// Checks the settings once and repairs any drift. Must neither block the thread nor undo a
+    /// concurrent change.
     fn reconcile(&mut self) -> impl Future<Output = ReconcileReport> + Send;
 }
 
@@ -117,7 +118,8 @@ impl Reconciler {
             let (mut has_failed, mut reported) = (false, Vec::new());
             loop {
                 let mut report = target.reconcile().await;
-                // A single failure can come from a concurrent change.
+                // Report faults only from the second failing pass in a row, because a single
+                // failure can come from a concurrent change.
                 if !std::mem::replace(&mut has_failed, !report.faults.is_empty()) {
                     report.faults.clear();
                 }
@@ -130,12 +132,12 @@ impl Reconciler {
         });
     }
 
-    /// The list must be complete: a managed unit that is missing from it is released.
+    /// The list must be complete, because a unit that is missing from it loses its drop-in.
     pub fn set_managed_units(&self, units: Vec<ManagedUnit>) {
         self.managed_units.send_replace(Some(units));
     }
 
-    /// Also returns, with an empty list, when only the findings change. Cancel-safe.
+    /// Returns an empty list if only the result of `findings` has changed. Cancel-safe.
     pub async fn wait_for_repairs(&mut self) -> Vec<Repair> {
         let (index, report) = self.report_rx.recv().await.expect("the reconciler holds a sender");
         let TargetStatus { kind, faults } = &mut self.targets[index];

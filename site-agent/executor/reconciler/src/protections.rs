@@ -13,7 +13,8 @@ use tokio::task::spawn_blocking;
 
 use crate::{ReconcileReport, Repair, RepairSubject, RepairTarget};
 
-/// Moves `state` to a blocking thread and back. The state is lost only when the runtime shuts down.
+/// Runs `pass` on a blocking thread, moving `state` there and back. `state` stays `None` if the
+/// pass panics or the runtime shuts down.
 async fn run_blocking_pass<S: Send + 'static>(
     state: &mut Option<S>,
     pass: fn(&mut S) -> ReconcileReport,
@@ -25,7 +26,8 @@ async fn run_blocking_pass<S: Send + 'static>(
     report
 }
 
-/// The gates of the agent and of the resource agents that share one runtime directory.
+/// Repairs the gates set up by the site agent and by resource agents, which record their gates in a
+/// shared runtime directory.
 #[derive(Debug)]
 pub struct GateRepairTarget(Option<(Repairer, IntentStore)>);
 
@@ -110,7 +112,7 @@ fn repair_cgroups(
     report
 }
 
-/// The drop-ins that bind units to their tickets.
+/// Repairs the systemd drop-in files that keep units from starting without their tickets.
 #[derive(Debug)]
 pub struct DropInRepairTarget {
     pub executor: Executor,

@@ -60,7 +60,7 @@ impl CgroupPlacement {
     }
 }
 
-pub(super) struct UnitConfinement {
+pub(super) struct ObservedUnitCgroup {
     pub(super) cgroup: Option<Cgroup>,
     pub(super) escape: Option<CgroupEscape>,
 }
@@ -102,7 +102,7 @@ impl Executor {
             .ok()
     }
 
-    /// Runs an action, in the resource's cgroup if it can leave a daemon.
+    /// An action that may leave a daemon behind runs in the resource's cgroup.
     pub(super) async fn run_confined(
         &self,
         spec: &ResourceSpec,
@@ -126,7 +126,9 @@ impl Executor {
         }
         let placement = tokio::select! {
             () = &mut interrupted => return Outcome::cancelled(),
-            placement = self.prepare_placement(spec, action, &context.tickets, may_be_running) => placement,
+            placement = self.prepare_placement(
+                spec, action, &context.tickets, may_be_running,
+            ) => placement,
         };
         let has_lease =
             |ticket: &String| membership.registry.ticket_dir(ticket).read_lease().is_some();
@@ -137,7 +139,8 @@ impl Executor {
                     format!("cannot register the resource with the guard: {error}"),
                 );
             }
-            // The guard does not rely on a registry that has no lease.
+            // Without a published lease the guard does not rely on the registry, so a failed
+            // enrollment is harmless.
             placement => placement.unwrap_or_default(),
         };
         let cgroup = (action == Action::Start && procs_file.is_some())
@@ -153,7 +156,8 @@ impl Executor {
         if let Some(mut placeholder) = placeholder {
             let _ = placeholder.kill().await; // the guard may have killed it
         }
-        // A killed `mount` can outlive its script, and still succeed.
+        // Keep the start marker while an aborted start still has processes, because a killed
+        // `mount` can outlive its script and still succeed.
         let is_aborted = outcome.cancelled || outcome.timed_out;
         if starting.is_some_and(|cgroup| !is_aborted || matches!(cgroup.is_populated(), Ok(false)))
         {
@@ -202,7 +206,7 @@ impl Executor {
             Action::Promote => membership.set_promotion_tickets(tickets)?,
             _ => {}
         }
-        // A demotion must not wait for systemd.
+        // A demotion is not placed in the replica's cgroup, because it must not wait for systemd.
         if matches!(action, Action::Start | Action::Promote) && membership.is_replica() {
             return Ok(self
                 .prepare_replica_placement(&membership.replica())
@@ -239,20 +243,23 @@ impl Executor {
         may_be_running: bool,
     ) -> Result<(), tierce_containment::Error> {
         let membership = RegistryMembership::new(self.settings(), spec);
-        // A start does not move already running processes into the cgroup.
+        // A resource that may already run keeps its earlier observation, because a start does not
+        // move existing processes into the cgroup.
         let mut observation = if may_be_running {
             membership.load_observation()
         } else {
             membership.default_observation()
         };
-        // Such a script may start a daemon that others share, which a stop must not kill.
+        // A script with `contained = false` gets no cgroup. It may start a daemon that other
+        // resources share, which a stop must not kill.
         let has_opted_out = spec.contained == Some(false) && !observation.is_unit;
         if !is_self_protected(&spec.agent) && !has_opted_out {
             let enrolled = self.prepare_parent_cgroup(spec, tickets).await.and_then(|cgroup| {
                 let mut member = membership.build_member(tickets, Some(cgroup), observation);
-                // The lease can end before the start shows whether it leaves a daemon.
+                // Attach the egress rule in advance, because the lease can end before it is known
+                // whether the start leaves a daemon.
                 member.needs_egress_rule |= membership.tolerates_egress_rule(observation);
-                // Tierce assumes nothing of a unit that it has not observed yet.
+                // Until a unit has been observed running, only a declaration makes it contained.
                 member.is_contained &= spec.contained.is_some();
                 let is_script = membership.is_contained_script();
                 membership.registry.set_verified(&spec.id, !(is_script && member.is_contained))?;
@@ -284,7 +291,7 @@ impl Executor {
                 .registry
                 .resource_cgroup(&spec.id)?);
         }
-        // This may wait for a reload of systemd.
+        // The timeout is long, because starting the slice may have to wait for a reload of systemd.
         let slice = Box::pin(self.0.systemd.start_slice(settings, spec, tickets));
         resolve_cgroup_path(&timeout(DEFAULT_ACTION_TIMEOUT, slice).await??)
     }
@@ -317,7 +324,7 @@ impl Executor {
         })
     }
 
-    /// Brings the membership in line with the final `outcome` of an action.
+    /// Updates the resource's entry in the guard's registry from the final `outcome` of an action.
     pub(super) async fn sync_membership(
         &self,
         spec: &ResourceSpec,
@@ -334,7 +341,8 @@ impl Executor {
                     membership.replica().remove_cgroups();
                 }
             }
-            // An unfinished start may have mounted, and the next stop then needs the network.
+            // After a failed stop, check whether the egress rule must go. An unfinished start may
+            // have mounted a network file system, which the next stop must be able to reach.
             (Action::Stop, _)
                 if !membership.default_observation().is_unit && spec.contained.is_none() =>
             {
@@ -348,8 +356,8 @@ impl Executor {
                     return Ok(());
                 };
                 let Some(tickets) = permitted_tickets(&unit) else { return Ok(()) };
-                // The unit's slice still has the egress rule, which must follow a change of
-                // tickets.
+                // Enroll the unit with its slice. The slice still has an egress rule, which must be
+                // updated if the tickets change.
                 let unit_cgroup = self
                     .observe_unit(spec, SYSTEMD_RESPONSE_TIMEOUT)
                     .await
@@ -363,15 +371,15 @@ impl Executor {
                 membership.enroll(&member, observation)?;
             }
             (Action::Monitor, Status::NotRunning) if context.is_probe => {
-                // Only the resource's manager passes tickets, and the manager has no start in
-                // flight.
+                // Withdraw the entry only if the probe names tickets. Such a probe comes from the
+                // resource's manager, which therefore has no start in flight.
                 if let Some(member) =
                     membership.load_member().filter(|_| !context.tickets.is_empty())
                 {
                     super::stop::close_connections(&member, Duration::ZERO).await?;
                     membership.withdraw(false)?;
                 }
-                if let Some(UnitConfinement { escape, .. }) =
+                if let Some(ObservedUnitCgroup { escape, .. }) =
                     self.observe_unit(spec, SYSTEMD_RESPONSE_TIMEOUT).await
                     && membership.load_member().is_none()
                     && !membership.has_kill_proof()
@@ -401,8 +409,8 @@ impl Executor {
         Ok(())
     }
 
-    /// Gives an adopted timer or path unit its cgroup while idle, so that its next job starts
-    /// there.
+    /// Assigns a cgroup to a timer or path unit that was found running without one. This is done
+    /// while the triggered service is idle, so that the service's next run starts in the cgroup.
     async fn confine_idle_trigger(
         &self,
         spec: &ResourceSpec,
@@ -410,13 +418,17 @@ impl Executor {
         let settings = self.settings();
         let membership = RegistryMembership::new(settings, spec);
         let is_trigger = |unit: &String| matches!(unit.rsplit('.').next(), Some("timer" | "path"));
-        // The drop-ins must be in force before the observation.
+        // `prepare_parent_cgroup` installs the drop-ins before the unit is checked for idleness, so
+        // that no run can start outside the cgroup in between.
         if let Some(unit) = settings.agent_unit_name(&spec.agent).filter(is_trigger)
             && settings.drop_in_dir().is_some()
             && let Some(old) = membership.load_member().filter(|member| member.cgroup.is_none())
             && let Ok(cgroup) = self.prepare_parent_cgroup(spec, &old.tickets).await
-            && let Ok(Ok(UnitObservation { is_idle: true, escape, .. })) =
-                timeout(SYSTEMD_RESPONSE_TIMEOUT, self.0.systemd.observe_containment(settings, &unit)).await
+            && let Ok(Ok(UnitObservation { is_idle: true, escape, .. })) = timeout(
+                SYSTEMD_RESPONSE_TIMEOUT,
+                self.0.systemd.observe_containment(settings, &unit),
+            )
+            .await
             // Another process may have stopped the resource meanwhile.
             && membership.load_member().as_ref() == Some(&old)
         {
@@ -451,12 +463,13 @@ impl Executor {
         let is_outside = match unit {
             None if observation.is_unit => return Ok(()),
             None => runs_without_process,
-            Some(UnitConfinement { cgroup: unit_cgroup, escape }) => {
+            Some(ObservedUnitCgroup { cgroup: unit_cgroup, escape }) => {
                 observation.escape = observation.escape.or(escape);
-                // Only the process that has started the unit can see what its start has added.
+                // A unit whose start this process did not witness is not assumed contained, because
+                // the mounts and addresses that the start added are unknown.
                 let is_unverified =
                     !old.is_contained && !has_seen_start && spec.contained.is_none();
-                // A socket or a timer may wait without a process.
+                // An empty cgroup alone is no evidence, because sockets and timers have no process.
                 is_unverified
                     || unit_cgroup
                         .is_some_and(|unit_cgroup| !unit_cgroup.path().starts_with(cgroup.path()))
@@ -469,7 +482,7 @@ impl Executor {
             observation.obstacle = Some(UncontainedReason::Adopted);
         }
         let mut member = build_member(observation);
-        // The connections of a daemon that has crashed still need their rule.
+        // Keep the egress rule after a crash, because the daemon's connections may still send data.
         member.needs_egress_rule |= old.needs_egress_rule && !is_running;
         membership.save_observation(observation);
         if member == old { Ok(()) } else { membership.enroll(&member, observation) }
@@ -480,12 +493,12 @@ impl Executor {
         &self,
         spec: &ResourceSpec,
         max_wait: Duration,
-    ) -> Option<UnitConfinement> {
+    ) -> Option<ObservedUnitCgroup> {
         let unit = self.settings().agent_unit_name(&spec.agent)?;
         let request = Box::pin(self.0.systemd.observe_containment(self.settings(), &unit));
         let observation = timeout(max_wait, request).await.ok()?.ok()?;
         let cgroup = observation.cgroup.as_deref().map(resolve_cgroup_path).transpose().ok()?;
-        Some(UnitConfinement { cgroup, escape: observation.escape })
+        Some(ObservedUnitCgroup { cgroup, escape: observation.escape })
     }
 }
 

@@ -1,14 +1,14 @@
 //! Confines the systemd units that Pacemaker starts.
 //!
-//! Pacemaker does not announce a start. So a unit gets its permit, slice and egress rule in
-//! advance, on each node that may run it, and is observed afterwards. A regular stop removes them
-//! again.
+//! Pacemaker does not announce a start. So a unit gets its start permit, slice and egress rule in
+//! advance, on each node that may run it, and is observed afterwards. The executor's ordinary stop
+//! action undoes these preparations.
 
 use std::future::pending;
 use std::pin::pin;
 use std::time::Duration;
 
-use tierce_containment::{Cgroup, Member};
+use tierce_containment::{Cgroup, EnrolledResource};
 
 use super::Executor;
 use crate::Result;
@@ -55,8 +55,8 @@ impl Executor {
             && membership.withdraw(false).is_ok()
     }
 
-    /// Observes a unit, and prepares its next start if `may_start`, which must turn `false` before
-    /// any stop starts.
+    /// Observes a unit's containment. While `may_start` returns `true`, also prepares the unit's
+    /// next start. The caller must make `may_start` return `false` before it begins any stop.
     ///
     /// # Errors
     ///
@@ -127,5 +127,6 @@ fn enroll_unobserved_unit(
     let is_contained = member.is_contained && record.contained.is_some();
     let needs_egress_rule =
         member.needs_egress_rule || membership.tolerates_egress_rule(observation);
-    Ok(membership.enroll(&Member { needs_egress_rule, is_contained, ..member }, observation)?)
+    Ok(membership
+        .enroll(&EnrolledResource { needs_egress_rule, is_contained, ..member }, observation)?)
 }

@@ -1,7 +1,8 @@
 //! Stops a resource and proves the stop (C3) before the lease expires (C4).
 //!
-//! The stop reads the lease from the registry. So it has its own timeout while the lease is
-//! renewed, and it behaves the same in the agent, in a node and in the guard's stop command.
+//! The stop keeps reading the lease from the containment registry. It can therefore use its full
+//! timeout as long as the lease is renewed, and it behaves the same in the agent, in a node and in
+//! the guard's stop command.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -11,14 +12,14 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tierce_containment::{Cgroup, Lease, Member, Registry};
+use tierce_containment::{Cgroup, EnrolledResource, Lease, Registry};
 use tierce_enforcement::stop::{
     CgroupState, StopAttemptResult, StopEscalation, is_preempted_by_kill,
 };
 use tierce_sys::clock::boottime;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::confine::UnitConfinement;
+use super::confine::ObservedUnitCgroup;
 use super::{Executor, run_script, without_systemd_redirect};
 use crate::containment::CgroupEscape;
 use crate::limits::{
@@ -39,7 +40,7 @@ enum StopProofError {
     Registry(#[from] tierce_containment::Error),
 }
 
-/// The leases of a member's tickets. The earliest one counts.
+/// The leases of one resource's tickets. The lease that ends first sets the deadlines.
 #[derive(Clone, Copy)]
 struct TicketLeases<'a> {
     registry: Registry,
@@ -54,7 +55,8 @@ impl TicketLeases<'_> {
         earliest.unwrap_or(Duration::MAX).saturating_sub(boottime())
     }
 
-    /// Waits for the kill time, then kills all contained resources of each ticket that is due.
+    /// Waits until the earliest `Lease::kill_at`, then kills the contained resources of each ticket
+    /// whose kill time has passed.
     async fn kill_contained_when_due(self) {
         loop {
             match self.time_until(Lease::kill_at) {
@@ -80,7 +82,8 @@ impl Executor {
         let (started_at, membership) =
             (Instant::now(), RegistryMembership::new(self.settings(), spec));
         let runs_outside = Box::pin(self.may_run_outside_cgroup(spec, context)).await;
-        // A unit may have reached a container manager since its last monitor.
+        // Reclassify first: since its last monitor, a unit may have handed work to a container
+        // manager.
         let is_recorded = self
             .reclassify_containment(spec, runs_outside, PRE_STOP_OBSERVATION_TIMEOUT)
             .await
@@ -126,13 +129,14 @@ impl Executor {
     /// monitor.
     async fn may_run_outside_cgroup(&self, spec: &ResourceSpec, context: &ActionContext) -> bool {
         let membership = RegistryMembership::new(self.settings(), spec);
-        let Some(Member { cgroup: Some(cgroup), tickets, is_contained: true, .. }) =
+        let Some(EnrolledResource { cgroup: Some(cgroup), tickets, is_contained: true, .. }) =
             membership.load_member()
         else {
             return false;
         };
         let registry = membership.registry;
-        // A kill verifies the member before it empties the cgroup, so the order matters.
+        // Read the cgroup before the verified flag. A concurrent kill sets the flag before it
+        // empties the cgroup, so in this order a kill is never mistaken for a daemon that left.
         if !cgroup.is_populated().unwrap_or(false) && !registry.is_verified(&spec.id) {
             let budget_share = TicketLeases { registry, tickets: &tickets }
                 .time_until(|lease| lease.egress_cutoff_at)
@@ -142,14 +146,16 @@ impl Executor {
             let (context, never) =
                 (ActionContext { is_probe: true, ..context }, std::pin::pin!(pending()));
             let probe = run_script(&settings, spec, Action::Monitor, &context, limit, never).await;
-            // After a crash, many scripts report an error because of their old pid file.
+            // An error code does not count as running, because after a crash many scripts report an
+            // error for their stale pid file.
             if probe.exit_code.is_none() || probe.timed_out || probe.status.is_running() {
                 return true;
             }
         } else if registry.needs_probe(&spec.id) {
-            return false; // the probe follows the kill
+            return false; // `may_have_survived_kill` probes after the kill
         }
-        let _ = registry.set_verified(&spec.id, true); // a failure only costs the guard a proof
+        // An error is safe to ignore: the guard then does not accept the empty cgroup as proof.
+        let _ = registry.set_verified(&spec.id, true);
         false
     }
 
@@ -175,7 +181,7 @@ impl Executor {
     async fn keep_killing_unit(&self, spec: &ResourceSpec) -> Infallible {
         let known_escape = RegistryMembership::new(self.settings(), spec).load_observation().escape;
         match self.observe_unit(spec, SYSTEMD_RESPONSE_TIMEOUT).await {
-            Some(UnitConfinement { cgroup: Some(cgroup), escape })
+            Some(ObservedUnitCgroup { cgroup: Some(cgroup), escape })
                 if spec.contained.unwrap_or(escape.or(known_escape).is_none()) =>
             {
                 keep_killing(&cgroup).await
@@ -189,7 +195,7 @@ struct StopOperation<'a> {
     executor: &'a Executor,
     spec: &'a ResourceSpec,
     context: &'a ActionContext,
-    member: &'a Member,
+    member: &'a EnrolledResource,
     leases: TicketLeases<'a>,
     is_contained: bool,
     started_at: Instant,
@@ -205,7 +211,9 @@ impl StopOperation<'_> {
         let has_unfinished_start = membership.has_unfinished_start();
         let (attempt, outcome) = tokio::select! {
             biased;
-            () = self.wait_for_kill_preemption() => (StopAttemptResult::PreemptedByKill, Outcome::cancelled()),
+            () = self.wait_for_kill_preemption() => {
+                (StopAttemptResult::PreemptedByKill, Outcome::cancelled())
+            }
             outcome = self.run_stop_action(interrupted.as_mut()) => {
                 (classify_stop_attempt(&outcome, has_unfinished_start), outcome)
             }
@@ -231,7 +239,7 @@ impl StopOperation<'_> {
                 self.run_stop_action(interrupted).await
             }
             StopEscalation::Kill => {
-                // The cleanup can remove the pid file that the probe needs.
+                // Probe before the cleanup, which can remove the pid file that the probe needs.
                 if membership.registry.needs_probe(&self.spec.id) {
                     kill_and_wait(cgroup).await?;
                     if Box::pin(self.executor.may_have_survived_kill(self.spec, self.context))
@@ -263,8 +271,10 @@ impl StopOperation<'_> {
         if has_escaped {
             let mut observation = membership.load_observation();
             observation.escape = Some(CgroupEscape::ManagerClient);
-            membership
-                .enroll(&Member { is_contained: false, ..self.member.clone() }, observation)?;
+            membership.enroll(
+                &EnrolledResource { is_contained: false, ..self.member.clone() },
+                observation,
+            )?;
         }
         Ok(has_escaped)
     }
@@ -280,7 +290,8 @@ impl StopOperation<'_> {
             CgroupState { is_contained: self.is_contained, is_populated },
             is_unit,
         ) {
-            // This kill can spoil the only proof, so it comes as late as possible.
+            // Kill the unit as late as possible. The kill can make the stop action fail, and only a
+            // successful action proves the stop of an uncontained unit.
             while self.leases.time_until(|lease| lease.egress_cutoff_at) > 2 * LEASE_POLL_INTERVAL {
                 sleep(LEASE_POLL_INTERVAL).await;
             }
@@ -288,7 +299,8 @@ impl StopOperation<'_> {
         }
     }
 
-    /// Gives the action a moment to remove pid files, or to stop a unit's sockets and timers.
+    /// After the kill, briefly runs the stop action, so that it can remove pid files or stop a
+    /// unit's sockets and timers. The action's result is ignored.
     async fn kill_and_clean_up(
         &self,
         cgroup: &Cgroup,
@@ -300,7 +312,10 @@ impl StopOperation<'_> {
         kill_and_wait(cgroup).await?;
         let budget_share = self.leases.time_until(|lease| lease.egress_cutoff_at) / 4;
         tokio::select! {
-            _ = timeout(budget_share.clamp(MIN_CLEANUP_TIMEOUT, MAX_CLEANUP_TIMEOUT), self.run_stop_action(interrupted)) => {}
+            _ = timeout(
+                budget_share.clamp(MIN_CLEANUP_TIMEOUT, MAX_CLEANUP_TIMEOUT),
+                self.run_stop_action(interrupted),
+            ) => {}
             never = keep_killing(cgroup) => match never {},
         }
         Ok(())
@@ -357,14 +372,15 @@ async fn kill_and_wait(cgroup: &Cgroup) -> Result<(), StopProofError> {
 /// One kill is not enough, because systemd reacts by running the unit's next stop command.
 async fn keep_killing(cgroup: &Cgroup) -> Infallible {
     loop {
-        let _ = kill_and_wait(cgroup).await; // the caller needs its own proof
+        let _ = kill_and_wait(cgroup).await; // best effort: callers verify the stop themselves
         sleep(CGROUP_POLL_INTERVAL).await;
     }
 }
 
-/// After `Ok`, no queued write of the member leaves this machine.
+/// Once this returns `Ok`, no data queued in the sockets of the member's cgroup can leave this
+/// machine.
 pub(super) async fn close_connections(
-    member: &Member,
+    member: &EnrolledResource,
     drain_timeout: Duration,
 ) -> Result<(), tierce_containment::Error> {
     let Some(cgroup) = member.cgroup.clone() else { return Ok(()) };

@@ -8,7 +8,7 @@ use nix::libc::{CLD_EXITED, CLD_KILLED, SIGKILL};
 use tokio::time::sleep;
 
 use super::cleanup::{StopCleanup, has_cleanup_unit};
-use super::group::{Member, Role, UnitGroup};
+use super::group::{Member, MemberRole, UnitGroup};
 use super::manager::{Manager, ProcessInfo, is_transport_error};
 use super::unit::{ExecCommand, Unit, mount_point};
 use super::{escape, mounts, permit, scopes};
@@ -43,12 +43,14 @@ pub(super) async fn missing_unit_outcome(
     )))
 }
 
-/// Starts the root, and the enabled members whose start systemd has skipped at boot.
+/// Starts the group's root unit. Also starts the enabled members, which systemd skipped at boot for
+/// lack of a start permit.
 pub(super) async fn start(manager: &Manager, group: &UnitGroup) -> zbus::Result<Outcome> {
     let root = group.root();
     if permit::required_by(root).is_some()
-        && let Err(error) =
-            mounts::write_markers(&Box::pin(mounts::list_on_demand(manager, group)).await?)
+        && let Err(error) = mounts::record_mounts_pulled_in_by_start(
+            &Box::pin(mounts::list_on_demand_mounts(manager, group)).await?,
+        )
     {
         return Ok(Outcome::with_reason(
             Status::Error,
@@ -60,8 +62,8 @@ pub(super) async fn start(manager: &Manager, group: &UnitGroup) -> zbus::Result<
         if unit.active_state() == "failed" {
             manager.reset_failed(&unit.name).await?;
         }
-        // Start the stamp unit explicitly. Otherwise its failure would silently keep a non-root
-        // timer down.
+        // Explicitly start the helper unit that writes a timer's last-run stamp. As a mere
+        // dependency it could fail unnoticed, and keep the timer down.
         if let Some(stamp) = unit.dependencies().find(|name| name.starts_with("tierce-stamp@"))
             && (unit.name == root.name || unit.reverse_dependencies().next().is_some())
             && manager.start(stamp).await? != "done"
@@ -81,7 +83,7 @@ pub(super) async fn start(manager: &Manager, group: &UnitGroup) -> zbus::Result<
     for RecordedFailure { marker, .. } in recorded_failures(manager, group).await? {
         manager.stop(&marker).await?;
     }
-    // systemd refuses to start a socket after its service.
+    // Sockets come first, because systemd refuses to start a socket whose service already runs.
     for name in sockets {
         ignore_job_refusal(name, manager.start(name).await)?;
     }
@@ -157,13 +159,15 @@ async fn finish_stop(
         }
         for part in unit.properties.consists_of {
             if visited.insert(part.clone()) {
-                // systemd has queued this job already, but at shutdown it may wait for the agent.
+                // systemd has queued this stop already. Request it again, because at shutdown the
+                // job may wait for the agent's unit, and `Manager::stop` lifts that ordering.
                 ignore_job_refusal(&part, manager.stop(&part).await)?;
                 pending.push(manager.load_unit(&part).await?);
             }
         }
     }
-    // A repeated stop must not restore a record that the operator has removed.
+    // Record `systemd-run` units only if the root was still up, so that a repeated stop does not
+    // restore a record that the operator has removed.
     if !group.root().is_down() && permit::required_by(group.root()).is_some() {
         let detached = Box::pin(scopes::find_detached_units(manager, group)).await?;
         let record =
@@ -172,7 +176,7 @@ async fn finish_stop(
             return Ok(Some(error.to_string()));
         }
     }
-    Box::pin(scopes::stop_owned(manager, cleanup.root)).await?;
+    Box::pin(scopes::stop_owned_scopes(manager, cleanup.root)).await?;
     let mount = Box::pin(mounts::unmount_unneeded(manager, group)).await?;
     Ok(scopes::leftover_scopes_reason(manager, cleanup.root).await?.or(mount))
 }
@@ -245,8 +249,7 @@ pub(super) async fn monitor(
     }
     if root.is_active() {
         let recorded_failure = recorded_failures(manager, group).await?.pop();
-        // Only a start by Tierce clears the markers, so they are ignored under another cluster
-        // manager.
+        // Ignore the failure markers under Pacemaker, because only a start by Tierce clears them.
         let recorded_failure = recorded_failure.filter(|_| !cleanup.settings.is_pacemaker_managed);
         let recorded_failure = recorded_failure.map(|RecordedFailure { unit, .. }| {
             format!("{unit} has failed; see: journalctl -u {unit}")
@@ -277,7 +280,7 @@ pub(super) async fn monitor(
         ("failed", _) => format!("{name} has failed; see: journalctl -u {name}"),
         _ => summary,
     };
-    if let Some(mount) = Box::pin(mounts::find_leftover(manager, group)).await? {
+    if let Some(mount) = Box::pin(mounts::find_leftover_mount(manager, group)).await? {
         return Ok(Outcome::with_reason(
             Status::Error,
             format!("{mount} is still mounted, but {summary}"),
@@ -336,7 +339,7 @@ async fn leftover_effects_reason(
 fn lacks_clean_stop(unit: &Unit, containment: Containment) -> bool {
     let exec = &unit.exec;
     let has_failed = |c: &ExecCommand| c.status != 0 && !(c.may_fail && c.code == CLD_EXITED);
-    // A killed process cannot clean up, or pass the signal on.
+    // A main process that got SIGKILL could neither clean up nor stop what it has launched.
     let was_killed = (exec.exec_main_code, exec.exec_main_status) == (CLD_KILLED, SIGKILL)
         && unit.stop_commands().all(|command| command.code != CLD_EXITED);
     let reason = match containment {
@@ -345,7 +348,7 @@ fn lacks_clean_stop(unit: &Unit, containment: Containment) -> bool {
             return unit.stop_commands().any(has_failed) || is_half_started(unit);
         }
         Containment::Assumed | Containment::SelfProtected => return false,
-        // An escape in the unit's settings takes precedence, because another reason would mask it.
+        // Prefer an escape found in the unit's settings, which a reason like `Adopted` would mask.
         Containment::Uncontained(reason) => {
             escape::detect_in_unit(unit).map_or(reason, UncontainedReason::UnitEscape)
         }
@@ -354,7 +357,8 @@ fn lacks_clean_stop(unit: &Unit, containment: Containment) -> bool {
         UncontainedReason::UnitEscape(
             CgroupEscape::ManagerClient | CgroupEscape::LoginSession | CgroupEscape::NewSession,
         ) => {
-            // A client exits when its container has crashed, and `docker stop` then fails.
+            // Ignore a stop command that failed after the main process had exited: `docker run`
+            // exits when its container crashes, and `docker stop` then has nothing to stop.
             let is_needless = |c: &ExecCommand| {
                 (exec.exec_main_code, c.code) == (CLD_EXITED, CLD_EXITED)
                     && exec.exec_main_exit_timestamp_monotonic <= c.start_monotonic
@@ -375,7 +379,8 @@ fn lacks_clean_stop(unit: &Unit, containment: Containment) -> bool {
     }
 }
 
-/// systemd skips `ExecStop` after a failed start, also if a step has succeeded or was interrupted.
+/// Returns `true` if a oneshot's failed start may have had an effect that nothing has undone.
+/// systemd skips `ExecStop` after a failed start, even if some start commands have run.
 fn is_half_started(Unit { exec, .. }: &Unit) -> bool {
     let had_effect =
         |c: &ExecCommand| c.code == CLD_KILLED || (c.code, c.status) == (CLD_EXITED, 0);
@@ -390,18 +395,22 @@ pub(super) async fn restart_members(
     manager: &Manager,
     group: &UnitGroup,
     policies: &BTreeMap<String, String>,
-    is_foreign: bool,
+    is_pacemaker_managed: bool,
 ) -> zbus::Result<bool> {
     let mut has_queued = false;
     for Member { unit, role } in &group.members {
         let is_due = match (role, unit.active_state(), policies.get(&unit.name).map(String::as_str))
         {
-            (Role::Essential | Role::Auxiliary, "inactive", Some("always" | "on-success")) => {
-                unit.exec.exec_main_code != 0
+            (
+                MemberRole::Essential | MemberRole::Auxiliary,
+                "inactive",
+                Some("always" | "on-success"),
+            ) => unit.exec.exec_main_code != 0,
+            (MemberRole::Auxiliary, "failed", Some(policy)) => {
+                !matches!(policy, "no" | "on-success")
             }
-            (Role::Auxiliary, "failed", Some(policy)) => !matches!(policy, "no" | "on-success"),
             // Pacemaker watches only the root, so it would not notice this failure.
-            (Role::Essential, "failed", Some(policy)) if is_foreign => {
+            (MemberRole::Essential, "failed", Some(policy)) if is_pacemaker_managed => {
                 !matches!(policy, "no" | "on-success")
             }
             _ => false,

@@ -1,6 +1,7 @@
 //! Keeps the drop-ins of this machine in step with the configured resources.
 //!
-//! A standby claims its units as soon as it knows them, so a takeover needs no reload of systemd.
+//! To *claim* a unit is to install its drop-ins. A standby claims its units as soon as it knows
+//! them, so a takeover needs no reload of systemd.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard, PoisonError};
@@ -52,9 +53,9 @@ pub(super) struct Claim {
 /// reconciliation.
 #[derive(Default)]
 pub(super) struct Claims {
-    /// The tickets of each configured root.
+    /// The tickets of each configured resource, keyed by the resource's root unit.
     configured_tickets: BTreeMap<String, Vec<String>>,
-    /// The claims that systemd has loaded, by root.
+    /// The claims whose drop-ins systemd has loaded, keyed by root unit.
     pub(super) loaded: BTreeMap<String, Claim>,
 }
 
@@ -76,12 +77,12 @@ fn units_claimed_by_others(claims: &BTreeMap<String, Claim>, root: &str) -> Vec<
 
 /// The lock around this state serializes drop-in changes and systemd reloads.
 #[derive(Default)]
-pub(super) struct Reconciler {
+pub(super) struct ReconcileState {
     resources: Vec<ManagedUnit>,
     claims: BTreeMap<String, Claim>,
     /// The text of each unit's drop-in, as it was last seen in /etc.
     verified_drop_ins: BTreeMap<String, String>,
-    /// The roots that have left the configuration, and have stopped.
+    /// The root units of resources that were removed from the configuration and have stopped.
     retired_roots: BTreeSet<String>,
     next_discovery_at: Option<Instant>,
     discovery_faults: BTreeMap<String, Arc<UnitError>>,
@@ -152,7 +153,7 @@ impl Systemd {
     }
 
     /// Rediscovers all groups and removes unclaimed drop-ins. Returns `false` if a retry is needed.
-    async fn refresh_claims(&self, settings: &Settings, state: &mut Reconciler) -> bool {
+    async fn refresh_claims(&self, settings: &Settings, state: &mut ReconcileState) -> bool {
         let mut configured = BTreeMap::new();
         for resource in &state.resources {
             configured.extend(
@@ -186,7 +187,8 @@ impl Systemd {
             } else if let Err(error) =
                 self.update_claim(settings, state, root, tickets, &files).await
             {
-                // An earlier claim stays in force while systemd or the bus restarts.
+                // Tolerate a few failures if the unit's drop-ins are installed already, because
+                // they stay in force while systemd or D-Bus restarts.
                 if !state.claims.contains_key(root)
                     || state.consecutive_failed_discoveries >= MAX_FAILED_DISCOVERIES
                 {
@@ -212,10 +214,10 @@ impl Systemd {
     }
 
     /// Releases the units of removed resources, unless they now belong to another resource.
-    async fn release_retired(&self, state: &mut Reconciler, installed: &[InstalledDropIn]) {
+    async fn release_retired(&self, state: &mut ReconcileState, installed: &[InstalledDropIn]) {
         for root in std::mem::take(&mut state.retired_roots) {
-            // Install first, because a start may be waiting for a new claim and a release takes
-            // seconds.
+            // Install new drop-ins first, because a start may be waiting for them and a release
+            // takes seconds.
             self.install_drop_ins(state).await;
             let mut in_use = self.claims().reserved_units(&root);
             in_use.extend(units_claimed_by_others(&state.claims, &root));
@@ -250,7 +252,7 @@ impl Systemd {
     async fn update_claim(
         &self,
         settings: &Settings,
-        state: &mut Reconciler,
+        state: &mut ReconcileState,
         root: &str,
         tickets: &[String],
         installed: &[InstalledDropIn],
@@ -277,7 +279,7 @@ impl Systemd {
                     candidate_units: hints,
                 };
                 let group = discovery.discover(unit).await?;
-                Ok((mounts::list_on_demand(&manager, &group).await?, group))
+                Ok((mounts::list_on_demand_mounts(&manager, &group).await?, group))
             })
             .await?;
 
@@ -287,8 +289,8 @@ impl Systemd {
             unit.is_loaded() && !paths.any(|path| path.ends_with(drop_in::FILE_NAME))
         });
         on_demand.retain(|mount| !self.claims().configured_tickets.contains_key(&mount.name));
-        // `ManagedUnit` has no parameters, so any `Filesystem` resource could be managing this
-        // mount.
+        // Report an unmanaged mount only if there is no `Filesystem` resource. `ManagedUnit` has no
+        // parameters, so any such resource could be the one that manages the mount.
         if state.resources.iter().all(|resource| resource.agent.agent_type != "Filesystem")
             && let Some(mount) = on_demand.pop()
         {
@@ -313,21 +315,23 @@ impl Systemd {
             (drop_in_owner(settings), root.to_owned(), tickets.join(" "));
         let mut drop_ins =
             run_blocking(move || DropIns::new(&owner, &name, &ticket_list, &group)).await;
-        // A template's drop-in would also bind an instance that is a resource of its own.
+        // Omit a template's drop-in if one of its instances is a separate resource, because the
+        // drop-in would apply to that instance too.
         let others = self.claims().configured_tickets.clone();
         for (prefix, instance) in
             others.keys().filter(|name| *name != root).filter_map(|name| name.split_once('@'))
         {
             drop_ins.text_by_unit.remove(&format!("{prefix}@.{}", split_name(instance).1));
         }
-        // Pacemaker restarts the root itself, and a stop by Pacemaker does not revoke the permit.
+        // Under Pacemaker, Tierce does not restart an exited unit. Pacemaker does that itself, and
+        // its stops leave the permit in place, so Tierce could undo a deliberate stop.
         drop_ins.clean_exit_restart_unit.take_if(|_| settings.is_pacemaker_managed);
         state.claims.insert(root.to_owned(), Claim { tickets: tickets.to_vec(), drop_ins });
         Ok(())
     }
 
     /// Writes the drop-ins that differ from the claims, and reloads systemd once.
-    async fn install_drop_ins(&self, state: &mut Reconciler) -> UnitReport {
+    async fn install_drop_ins(&self, state: &mut ReconcileState) -> UnitReport {
         let (mut report, mut verified) = (UnitReport::default(), BTreeMap::new());
         for (root, Claim { tickets, drop_ins }) in &state.claims {
             let texts = drop_ins.text_by_unit.clone();
@@ -351,7 +355,7 @@ impl Systemd {
                         state.needs_reload |= has_written;
                         verified.insert(unit, text);
                     }
-                    // With a full or read-only /etc, the unit is still bound until the next boot.
+                    // If /etc is full or read-only, a drop-in in /run works until the next boot.
                     Err(error) => {
                         let fallback =
                             drop_in::write_if_changed(drop_in::RUNTIME_UNIT_DIR, &unit, &text);
@@ -376,8 +380,8 @@ impl Systemd {
     }
 }
 
-/// The agent learns of its own units earlier than of Pacemaker's, so the two sets of drop-ins have
-/// different owners.
+/// Drop-ins for Pacemaker's units get a separate owner. The agent learns of its own units first,
+/// and would otherwise release Pacemaker's units as no longer configured.
 fn drop_in_owner(settings: &Settings) -> String {
     format!(
         "{}{}",

@@ -15,7 +15,7 @@ use super::escape::{self, HostSnapshot};
 use super::group::UnitGroup;
 use super::manager::Manager;
 use super::unit::{Unit, encode_name, split_name};
-use super::{UnitError, drop_in, permit, run_blocking, running_resources};
+use super::{UnitError, drop_in, permit, possibly_running_resources, run_blocking};
 use crate::containment::{CgroupEscape, Containment, UncontainedReason};
 use crate::settings::Settings;
 use crate::spec::ResourceSpec;
@@ -61,8 +61,8 @@ fn cleanup_unit_path(unit: &str) -> PathBuf {
     Path::new(drop_in::RUNTIME_UNIT_DIR).join(cleanup_unit_name(unit))
 }
 
-/// The file exists if a stop has interrupted the unit's start and the stop commands have yet to
-/// run.
+/// A cleanup unit exists if a stop has interrupted the start of `unit`, and the stop commands have
+/// yet to run.
 pub(super) fn has_cleanup_unit(unit: &str) -> bool {
     cleanup_unit_path(unit).exists()
 }
@@ -76,7 +76,9 @@ pub(super) struct StopCleanup<'a> {
 }
 
 impl StopCleanup<'_> {
-    /// Must precede the stop jobs. An interrupted start can end as `inactive`, without any trace.
+    /// Writes cleanup units for members that are still starting. Must precede the stop jobs,
+    /// because an interrupted start can end as `inactive`, with no sign that stop commands were
+    /// skipped.
     pub(super) async fn save_stop_commands(self, group: &UnitGroup) -> Result<(), UnitError> {
         for unit in group.units() {
             if unit.active_state() == "activating" && self.needs_stop_commands(unit).await {
@@ -138,8 +140,8 @@ impl StopCleanup<'_> {
                 UncontainedReason::Declared | UncontainedReason::UnitEscape(_),
             ) => true,
             _ if escape::detect_in_unit(unit).is_some() => true,
-            // An adopted unit's baseline was taken after its start, so any difference comes from
-            // other services.
+            // A unit that was found running had its baseline taken after its start, so any new
+            // mount or address comes from another service.
             Containment::Assumed | Containment::Uncontained(UncontainedReason::Adopted)
                 if unit.has_completed_start() =>
             {
@@ -177,15 +179,15 @@ impl StopCleanup<'_> {
     async fn has_visible_effects(self, unit: &Unit) -> bool {
         let content = fs::read(baseline_path(self.root)).unwrap_or_default();
         let Ok(baseline) = serde_json::from_slice::<HostSnapshot>(&content) else { return true };
-        let mut others = running_resources(self.settings);
-        // The stop commands do not undo the unit's dependencies.
+        let mut others = possibly_running_resources(self.settings);
+        // Ignore the mounts among the unit's dependencies, which its stop commands do not undo.
         let as_resource = |name| ResourceSpec::new("dependency", &format!("systemd:{name}"));
         others.extend(unit.dependencies().flat_map(as_resource));
         run_blocking(HostSnapshot::capture).await.escape_since(&baseline, &others).is_some()
     }
 }
 
-/// systemd loads a new unit without a reload.
+/// No reload is needed afterwards, because systemd loads a new unit file on demand.
 async fn write_cleanup_unit(unit: &Unit) -> Result<(), UnitError> {
     let unit = unit.clone();
     run_blocking(move || {

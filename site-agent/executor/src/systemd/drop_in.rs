@@ -1,7 +1,8 @@
-//! The drop-ins that bind a group of units to its permit and its slice. All functions block.
+//! The drop-ins that bind a group of units to its start permit and its slice. The functions here do
+//! blocking I/O.
 //!
-//! They are in /etc, because systemd starts enabled units before the agent. They are also the only
-//! record of the units that Tierce has to release.
+//! The drop-ins are in /etc, because at boot systemd starts enabled units before the agent. They
+//! are also the only record of the units that Tierce has to release.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -10,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use tierce_sys::fs::AtomicWrite;
-use tierce_sys::process::Runner;
+use tierce_sys::process::ProgramRunner;
 
-use super::group::{Member, Role, UnitGroup};
+use super::group::{Member, MemberRole, UnitGroup};
 use super::unit::{Unit, encode_name, split_name};
 use super::{RESOURCES_TARGET, UnitError, permit};
 use crate::limits::UNIT_RELEASE_TIMEOUT;
@@ -61,14 +62,15 @@ impl DropIns {
         let restart = configured_value(group.root(), "Restart");
         let exit_watch = matches!(restart.as_deref(), Some("always" | "on-success"))
             .then(|| group.root().name.clone());
-        // Without a reference, systemd would unload the inactive unit, and forget its exit.
+        // The slice references the root unit, because systemd unloads an inactive unit that nothing
+        // references, and then forgets how the unit exited.
         let reference =
             exit_watch.as_ref().map(|name| format!("Before={name}\n")).unwrap_or_default();
         let mut texts =
             BTreeMap::from([(slice.clone(), format!("{header}{reference}[Slice]\n{shares}"))]);
         for member in &group.members {
             let name = match (member.role, member.unit.name.split_once('@')) {
-                (Role::Connection, Some((prefix, _))) => format!("{prefix}@.service"),
+                (MemberRole::Connection, Some((prefix, _))) => format!("{prefix}@.service"),
                 _ => member.unit.name.clone(),
             };
             let joins_slice =
@@ -77,7 +79,7 @@ impl DropIns {
                 render_member_settings(root, group, member, joins_slice.then_some(&slice));
             texts.insert(name, format!("{header}{member_settings}"));
             if let Some(template) = owned_template(group, member) {
-                let instance = Member { role: Role::Auxiliary, ..member.clone() };
+                let instance = Member { role: MemberRole::Auxiliary, ..member.clone() };
                 let template_settings =
                     render_member_settings(root, group, &instance, joins_slice.then_some(&slice));
                 texts.insert(template, format!("{header}{template_settings}"));
@@ -96,7 +98,7 @@ impl DropIns {
 /// Returns the member's template if the template's `PartOf=` puts every future instance into the
 /// group.
 fn owned_template(group: &UnitGroup, Member { unit, role }: &Member) -> Option<String> {
-    let (prefix, _) = unit.name.split_once('@').filter(|_| *role != Role::Root)?;
+    let (prefix, _) = unit.name.split_once('@').filter(|_| *role != MemberRole::Root)?;
     let template = format!("{prefix}@.{}", unit.unit_type());
     let files = original_unit_files(unit).rev().filter(|path| path.contains(&template));
     let owners =
@@ -120,8 +122,8 @@ fn render_member_settings(
     let section = match unit.unit_type() {
         "service" => format!("[Service]\n{slice}Restart=no\nRestartForceExitStatus=\n"),
         "socket" => format!("[Socket]\n{slice}"),
-        // Without a fresh stamp, systemd catches up on all that was due since this machine last ran
-        // or started the timer, so a new holder would repeat a job.
+        // Refresh the timer's last-run stamp before it starts. Otherwise systemd catches up on runs
+        // that this machine missed as a standby, and repeats jobs that the old holder has done.
         "timer" if needs_stamp(unit) => {
             format!("Requires={STAMP_UNIT}\nAfter={STAMP_UNIT}\n[Timer]\nPersistent=yes\n")
         }
@@ -130,9 +132,11 @@ fn render_member_settings(
     };
     let on_failure = member.failure_marker().map(|marker| format!("OnFailure={marker}\n"));
     let section = on_failure.unwrap_or_default() + &section;
-    // Disabling any other member would take it out of its target.
-    let disable = *role == Role::Root || group.is_enabled(unit);
-    // With one shared check, a slow stop of any unit would delay the starts of all others.
+    // A release disables only the root and the members that start at boot. Disabling another member
+    // would remove it from the group's own target.
+    let disable = *role == MemberRole::Root || group.is_enabled(unit);
+    // Each unit gets its own instance of the lease check. With a shared one, a slow stop of any
+    // unit would delay the starts of all others.
     format!(
         "X-TierceDisable={disable}\nConditionPathExists={}\nRequires=tierce-lease@%n.service\n\
          After=tierce-lease@%n.service\nBefore={RESOURCES_TARGET}\nRefuseManualStart=no\n\
@@ -141,8 +145,8 @@ fn render_member_settings(
     )
 }
 
-/// A stamp would suppress a run that is scheduled relative to boot, and the intervals that follow
-/// that run.
+/// Only calendar timers get a last-run stamp, and only if they have no trigger relative to boot. A
+/// stamp would suppress that boot run, and the intervals that follow it.
 fn needs_stamp(timer: &Unit) -> bool {
     let has_setting = |key| configured_value(timer, key).is_some_and(|value| !value.is_empty());
     has_setting("OnCalendar") && !has_setting("OnBootSec") && !has_setting("OnStartupSec")
@@ -172,7 +176,8 @@ fn parent_slice(workers: &[&Unit], leaf: &str) -> String {
     configured.or_else(common_template).unwrap_or_else(|| DEFAULT_SLICE.to_owned())
 }
 
-/// Reads a setting from the unit's files, because Tierce's drop-in hides it from the property.
+/// Reads a setting from the unit's own files, because the D-Bus property shows the value from
+/// Tierce's drop-in.
 fn configured_value(unit: &Unit, key: &str) -> Option<String> {
     original_unit_files(unit)
         .rev()
@@ -313,7 +318,8 @@ pub(super) fn release_drop_ins(drop_ins: &[InstalledDropIn]) -> Result<(), UnitE
                 return Err(failure(unit, &output));
             }
         }
-        // The command also fails for a unit that no longer exists.
+        // `disable` also fails for a unit that no longer exists, so a failure counts only if the
+        // unit is still enabled.
         if *disable
             && let output = run_systemctl(&["disable", "--no-reload", "--", unit])?
             && !output.status.success()
@@ -336,6 +342,6 @@ pub(super) fn release_drop_ins(drop_ins: &[InstalledDropIn]) -> Result<(), UnitE
 fn run_systemctl(args: &[&str]) -> Result<Output, UnitError> {
     let mut command = Command::new("systemctl");
     command.args(args).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
-    let output = Runner::new(UNIT_RELEASE_TIMEOUT).blocking_output(&mut command);
+    let output = ProgramRunner::new(UNIT_RELEASE_TIMEOUT).blocking_output(&mut command);
     output.map_err(UnitError::for_path(Path::new("systemctl")))
 }

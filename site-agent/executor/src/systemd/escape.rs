@@ -93,7 +93,8 @@ pub(super) struct ProcessFindings {
 /// Inspects the processes of the unit in `cgroup`, and their children. Blocks on reads of /proc.
 pub(super) fn inspect_processes(cgroup: &str, processes: &[ProcessInfo]) -> ProcessFindings {
     let detect_in_cgroup = |path: &PathBuf| {
-        // Only a manager can put a process into a scope.
+        // Only a foreign scope counts as an escape, because scopes are where login and container
+        // managers put processes.
         let is_scope = |part: &Path| part.extension().is_some_and(|kind| kind == "scope");
         if path.starts_with(cgroup)
             || path.ends_with("init.scope")
@@ -121,8 +122,9 @@ pub(super) fn inspect_processes(cgroup: &str, processes: &[ProcessInfo]) -> Proc
     ProcessFindings { escape: escape.or_else(|| cgroups.iter().find_map(detect_in_cgroup)), scopes }
 }
 
-/// Excludes containers and interactive logins: a child process may have joined another service's
-/// container, or be an SSH session.
+/// Returns the scope that contains `cgroup`, if it may be stopped along with the service.
+/// Containers and interactive logins are excluded: a child process may have joined another
+/// service's container, or be an SSH session.
 fn service_owned_scope(cgroup: &Path) -> Option<String> {
     let mut units = cgroup.to_str()?.split('/').skip(1).map(split_name);
     let (name, "scope") = units.find(|(_, kind)| *kind != "slice")? else { return None };

@@ -13,7 +13,7 @@ use super::unit::{Unit, is_system_name, split_name};
 
 /// The reason why a unit is in a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
+pub(super) enum MemberRole {
     Root,
     /// The real service behind an umbrella unit or a socket. Its failure is a failure of the
     /// resource.
@@ -27,28 +27,28 @@ pub(super) enum Role {
 #[derive(Clone, Debug)]
 pub(super) struct Member {
     pub(super) unit: Unit,
-    pub(super) role: Role,
+    pub(super) role: MemberRole,
 }
 
 impl Member {
-    /// Names the target that records this member's failure, which socket or path activation could
-    /// otherwise hide.
+    /// Names the target that the member's `OnFailure=` activates to record a failure. A socket or
+    /// path unit could otherwise restart the member before a monitor sees the failure.
     pub(super) fn failure_marker(&self) -> Option<String> {
         let Self { unit, role } = self;
-        let is_needed = matches!(role, Role::Root | Role::Essential)
+        let is_needed = matches!(role, MemberRole::Root | MemberRole::Essential)
             && unit.is_worker_service()
             && !unit.properties.triggered_by.is_empty();
         is_needed.then(|| format!("tierce-failed@{}.target", unit.name))
     }
 
-    fn neighbour_role(&self, neighbour: &Unit) -> Role {
+    fn neighbour_role(&self, neighbour: &Unit) -> MemberRole {
         let is_triggered = self.unit.properties.triggers.contains(&neighbour.name);
         let is_front_end = self.unit.unit_type() == "socket" && is_triggered
             || self.unit.is_umbrella() && self.unit.dependencies().any(|n| *n == neighbour.name);
         match self.role {
-            _ if self.unit.exec.accept && is_triggered => Role::Connection,
-            Role::Root | Role::Essential if is_front_end => Role::Essential,
-            _ => Role::Auxiliary,
+            _ if self.unit.exec.accept && is_triggered => MemberRole::Connection,
+            MemberRole::Root | MemberRole::Essential if is_front_end => MemberRole::Essential,
+            _ => MemberRole::Auxiliary,
         }
     }
 }
@@ -57,8 +57,8 @@ impl Member {
 pub(super) struct UnitGroup {
     /// The root comes first.
     pub(super) members: Vec<Member>,
-    /// An umbrella unit pulls in a service outside the group, which keeps running after the group
-    /// stops.
+    /// Set if a member that only groups other units, such as a target, pulls in a service outside
+    /// the group. That service keeps running after the group stops.
     pub(super) has_shared_service: bool,
 }
 
@@ -84,7 +84,10 @@ pub(super) struct GroupDiscovery<'a> {
 
 impl UnitGroup {
     pub(super) fn from_root(root: Unit) -> Self {
-        Self { members: vec![Member { unit: root, role: Role::Root }], has_shared_service: false }
+        Self {
+            members: vec![Member { unit: root, role: MemberRole::Root }],
+            has_shared_service: false,
+        }
     }
 
     pub(super) fn root(&self) -> &Unit {
@@ -105,8 +108,10 @@ impl UnitGroup {
         for Member { unit, role } in
             self.members.iter().filter(|member| member.unit.is_worker_service())
         {
-            let (exec, is_awaited) = (&unit.exec, matches!(role, Role::Root | Role::Essential));
-            // A oneshot has no limit by default, but a start that hangs must move the ticket.
+            let (exec, is_awaited) =
+                (&unit.exec, matches!(role, MemberRole::Root | MemberRole::Essential));
+            // Ignore an infinite timeout, the default of a oneshot, because a hung start must fail
+            // so that the ticket can move.
             if is_awaited && exec.timeout_start_usec != u64::MAX {
                 start += Duration::from_micros(exec.timeout_start_usec);
             }
@@ -134,7 +139,8 @@ impl UnitGroup {
             || self.units().any(|member| member.properties.triggers.contains(&unit.name))
     }
 
-    /// Adds those `neighbours` of `parent` that nothing outside the group uses.
+    /// Adds the `neighbours` whose lifecycle is tied to a member. If `parent` is a target, also
+    /// adds those that nothing outside the group uses.
     fn add_neighbours(&mut self, parent: &Member, mut neighbours: Vec<Unit>) {
         loop {
             let is_inside =
@@ -175,7 +181,7 @@ impl UnitGroup {
 
     /// Describes a failed or stopped essential member. The caller has found the root active.
     pub(super) fn failure_reason(&self) -> Option<String> {
-        let essential = self.members.iter().filter(|member| member.role == Role::Essential);
+        let essential = self.members.iter().filter(|member| member.role == MemberRole::Essential);
         let essential: Vec<_> = essential.map(|member| &member.unit).collect();
         let is_daemon =
             |unit: &&&Unit| unit.is_worker_service() && unit.exec.service_type != "oneshot";
@@ -211,13 +217,13 @@ impl GroupDiscovery<'_> {
                 let prefix = split_name(&parent.unit.name).0.split('@').next().unwrap_or_default();
                 let names = [format!("{prefix}@tierce.service")].into();
                 for unit in self.load_candidates(&group, &names).await? {
-                    group.members.push(Member { unit, role: Role::Connection });
+                    group.members.push(Member { unit, role: MemberRole::Connection });
                 }
             }
             if next == group.members.len() {
                 for unit in self.load_candidates(&group, &self.candidate_units).await? {
                     if group.has_lifecycle_link_to(&unit) {
-                        group.members.push(Member { unit, role: Role::Auxiliary });
+                        group.members.push(Member { unit, role: MemberRole::Auxiliary });
                     }
                 }
             }
@@ -241,8 +247,8 @@ impl GroupDiscovery<'_> {
             let is_foreign =
                 permit::required_by(&unit).is_some_and(|path| !own_permits.contains(path));
             let exists = unit.is_loaded() || !unit.is_down();
-            // An early-boot socket hands its connections to the service like any other, so it needs
-            // the egress rule too.
+            // An early-boot socket normally counts as a system unit. It still joins the group if it
+            // activates a member, because its connections need the egress rule too.
             let activates_member = unit.properties.triggers.iter().any(|name| group.contains(name));
             let is_system_unit =
                 unit.is_system_unit() && (unit.is_systemd_special() || !activates_member);

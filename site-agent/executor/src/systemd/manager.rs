@@ -93,7 +93,8 @@ impl Manager {
     }
 
     pub(super) async fn list_processes(&self, unit: &str) -> zbus::Result<Vec<ProcessInfo>> {
-        // systemd unloads an inactive unit only after its last process has ended.
+        // An unknown unit has no processes, because systemd unloads a unit only after its last
+        // process has ended.
         self.0
             .call("GetUnitProcesses", &(unit,))
             .await
@@ -148,14 +149,14 @@ impl Manager {
         }
         let cgroup: String =
             self.unit_proxy(slice, SLICE_INTERFACE).await?.get_property("ControlGroup").await?;
-        // An empty path would mean the whole machine.
+        // Reject an empty path, which would name the root cgroup and thus the whole machine.
         if !cgroup.ends_with(slice) {
             return Err(zbus::Error::Failure(format!("{slice} has no cgroup")));
         }
         Ok(cgroup.into())
     }
 
-    /// Moves a process into a new scope.
+    /// Creates `scope` as a transient unit in `slice`, and moves the process `pid` into it.
     pub(super) async fn start_scope(&self, scope: &str, slice: &str, pid: u32) -> zbus::Result<()> {
         let properties = vec![
             ("OOMPolicy", Variant::new("continue")),
@@ -208,8 +209,9 @@ impl Manager {
             Err(zbus::Error::Failure("the connection ended before the job did".to_owned()))
         };
         let Some(unit) = stopping else { return completion.await };
-        // An agent that is being stopped waits for this job, so the job must not wait for the
-        // agent. systemd merges the second request into the queued job.
+        // Avoid a deadlock at shutdown: the agent waits for this stop job, which systemd orders
+        // after the agent's own stop. A second request lifts that ordering, because systemd merges
+        // the request into the queued job.
         let bypass_agent_ordering = async {
             while !self.waits_only_for_agent(&job).await {
                 sleep(UNIT_POLL_INTERVAL).await;

@@ -12,7 +12,8 @@
 //! | `drop_in`, `claims` | install, repair and remove the drop-ins for permit and slice |
 //! | `escape` | looks for effects outside the cgroup (C2) |
 //!
-//! A unit without a ticket is only ordered before the agent, which stops it at shutdown.
+//! A unit without a ticket gets neither permit nor slice. It is only ordered before the agent's
+//! unit, so that at shutdown the agent, not systemd, stops it.
 
 mod actions;
 mod claims;
@@ -52,7 +53,7 @@ use crate::outcome::{Outcome, Status};
 use crate::record::ResourceRecordStore;
 use crate::settings::{Settings, SystemdBus};
 use crate::spec::{Action, ActionContext, ResourceSpec};
-use claims::{Claims, Reconciler};
+use claims::{Claims, ReconcileState};
 use cleanup::StopCleanup;
 use escape::HostSnapshot;
 use group::{GroupDiscovery, UnitGroup, UnitTimeouts};
@@ -86,7 +87,8 @@ pub enum UnitError {
     /// The reload of systemd has failed.
     #[error("systemd has not loaded the drop-ins")]
     DropInsNotLoaded,
-    /// A unit keeps its drop-in, because it could otherwise run without a ticket.
+    /// A unit could not be stopped or disabled. It keeps its drop-in, because it could otherwise
+    /// run without a ticket.
     #[error("cannot stop and disable {unit}: {reason}")]
     Release {
         unit: String,
@@ -130,7 +132,7 @@ pub(crate) struct UnitObservation {
 /// The state of the machine before a unit's start.
 #[derive(Clone)]
 struct StartBaseline {
-    /// Reset when the start completes, so that a slow start does not use up `UNIT_STARTUP`.
+    /// Reset when the start completes, so that a slow start does not use up `UNIT_STARTUP_WINDOW`.
     started_at: Instant,
     snapshot: HostSnapshot,
 }
@@ -146,7 +148,7 @@ pub(crate) struct Systemd {
     bus: SystemdBus,
     manager: AsyncMutex<Option<Manager>>,
     claims: Mutex<Claims>,
-    reconciler: AsyncMutex<Reconciler>,
+    reconciler: AsyncMutex<ReconcileState>,
     /// The timeouts of each group as of its last action or discovery, keyed by root unit.
     timeouts: Mutex<BTreeMap<String, UnitTimeouts>>,
     /// Keyed by root unit. An entry is valid only for a short time after the start.
@@ -193,9 +195,9 @@ impl Systemd {
             loop {
                 let result = self.try_action(request).await;
                 let has_connected = self.manager.lock().await.is_some();
-                // The guard's stop command runs in a new process that has never connected, so a
-                // stop also waits for the bus. The limit leaves time for other resources if the
-                // machine has no bus.
+                // A stop also retries if no connection has succeeded yet, because the guard's stop
+                // command is a new process. That wait is short, to leave time for other resources
+                // on a machine without D-Bus.
                 let awaits_bus = action == Action::Stop
                     && started_at.elapsed() < BUS_CONNECT_TIMEOUT.min(limit / 4);
                 match result {
@@ -227,8 +229,8 @@ impl Systemd {
         if outcome.timed_out && is_unreachable {
             let reason = "D-Bus does not answer; type: systemctl start dbus";
             reason.clone_into(&mut outcome.reason);
-            // A failed monitor would restart a healthy service. The reconciler reports the D-Bus
-            // outage instead.
+            // Report success, because a failed monitor would restart a healthy service. The
+            // reconciler reports the D-Bus outage instead.
             if action == Action::Monitor && !request.context.is_probe && !has_exited(unit) {
                 outcome = Outcome::with_reason(Status::Ok, reason);
             }
@@ -245,8 +247,8 @@ impl Systemd {
             return Ok(());
         }
         if tickets.is_empty() {
-            // A unit that no longer depends on a ticket must not start under the egress rule of its
-            // old slice.
+            // Wait for old drop-ins to go, because a unit that no longer depends on a ticket must
+            // not start under the egress rule of its old slice.
             self.wait_for_claim_state(unit, false).await;
             // A manual start names no tickets but still needs their leases, so read the tickets
             // from the drop-in.
@@ -315,7 +317,7 @@ impl Systemd {
         let has_ticket = !context.tickets.is_empty()
             || permit::required_by(&root).is_some()
             || settings.is_pacemaker_managed;
-        // A unit without a ticket gets no group, because its socket may be a separate resource.
+        // A unit without a ticket is managed alone, because its socket may be a separate resource.
         let mut group = if has_ticket {
             self.discover_group(&manager, unit, root).await?
         } else {
@@ -327,7 +329,8 @@ impl Systemd {
             Action::Start => actions::start(&manager, &group).await,
             Action::Stop => actions::stop(&manager, &group, cleanup).await,
             Action::Monitor => {
-                // Tierce has not started this unit, but will have to stop it.
+                // Save a baseline for a running unit that Tierce has not started. Without one, the
+                // unit's skipped stop commands would not be run after a crash.
                 if group.root().is_active()
                     && permit::required_by(group.root()).is_some()
                     && !cleanup::baseline_path(unit).exists()
@@ -432,7 +435,7 @@ impl Systemd {
             return Ok(());
         }
         drop_in::write_ordering_drop_in(dir, &unit.name)?;
-        // Units that are probed together share a reload.
+        // Check again under the lock, so that units that are probed together share one reload.
         let _reload = self.reconciler.lock().await;
         if !is_ordered(&manager.load_unit(&unit.name).await?) {
             manager.reload().await?;
@@ -473,13 +476,14 @@ impl Systemd {
         pid: u32,
     ) -> Result<(), UnitError> {
         let slice = Registry::new(&settings.owner).slice_name(resource);
-        let serial = tierce_sys::clock::boottime().as_micros();
-        let scope = format!("{}-{serial}.scope", split_name(&slice).0);
+        let unique_suffix = tierce_sys::clock::boottime().as_micros();
+        let scope = format!("{}-{unique_suffix}.scope", split_name(&slice).0);
         self.with_manager(|manager| async move { manager.start_scope(&scope, &slice, pid).await })
             .await
     }
 
-    /// An escape may be reported only once, so the caller must remember it until the next stop.
+    /// Some evidence of a cgroup escape is visible to only one call, so the caller must remember a
+    /// reported escape until the resource's next stop.
     pub(crate) async fn observe_containment(
         &self,
         settings: &Settings,
@@ -510,12 +514,14 @@ impl Systemd {
             let detached = Box::pin(scopes::find_detached_units(&manager, &group)).await?;
             escape = escape.or((!detached.is_empty()).then_some(CgroupEscape::ManagerClient));
             scopes::add_to_record(&manager, root, detached, Ownership::Likely).await?;
-            let has_mount = Box::pin(mounts::has_marked_mount(&manager, &group)).await?;
+            let has_mount =
+                Box::pin(mounts::needs_mount_pulled_in_by_tierce(&manager, &group)).await?;
             escape = escape.or(has_mount.then_some(CgroupEscape::Mount));
         }
         if let Some(baseline) = self.recent_baseline(root) {
             let snapshot = run_blocking(HostSnapshot::capture).await;
-            let mut new_escape = snapshot.escape_since(&baseline, &running_resources(settings));
+            let mut new_escape =
+                snapshot.escape_since(&baseline, &possibly_running_resources(settings));
             let sessions = snapshot.session_scopes_since(&baseline);
             if !sessions.is_empty() {
                 let callers: Vec<_> = run_blocking(move || {
@@ -541,8 +547,8 @@ impl Systemd {
         Ok(UnitObservation { cgroup: cgroup.map(PathBuf::from), escape, is_idle })
     }
 
-    /// Runs `monitor` for a unit that another cluster manager starts. The snapshot taken before the
-    /// latest "not running" result becomes the baseline of the next start.
+    /// Runs `monitor` for a unit that Pacemaker starts. The host snapshot taken before the latest
+    /// "not running" result becomes the baseline against which the next start is compared.
     pub(crate) async fn monitor_and_update_baseline(
         &self,
         root: &str,
@@ -608,7 +614,7 @@ impl Systemd {
         self.baselines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs D-Bus calls under `DEFAULT_TIMEOUT`, for callers that no action timeout covers.
+    /// Runs D-Bus calls under `DEFAULT_ACTION_TIMEOUT`, for callers without a timeout of their own.
     async fn with_manager<T, F: Future<Output = zbus::Result<T>>>(
         &self,
         calls: impl FnOnce(Manager) -> F,
@@ -640,8 +646,9 @@ fn has_exited(unit: &str) -> bool {
     split_name(unit).1 == "service" && !Path::new(&link).is_symlink()
 }
 
-fn running_resources(settings: &Settings) -> Vec<ResourceSpec> {
-    // Another cluster manager's starts are recorded late, so its inactive records count too.
+fn possibly_running_resources(settings: &Settings) -> Vec<ResourceSpec> {
+    // Pacemaker's starts are recorded only afterwards, so inactive records count too under
+    // Pacemaker.
     let records = ResourceRecordStore::new(settings).list().0.into_iter();
     records
         .filter(|r| r.active || settings.is_pacemaker_managed)

@@ -36,7 +36,7 @@ fn is_on_demand(mount: &Unit) -> bool {
 }
 
 /// The mounts that only the start of a service pulls in.
-pub(super) async fn list_on_demand(
+pub(super) async fn list_on_demand_mounts(
     manager: &Manager,
     group: &UnitGroup,
 ) -> zbus::Result<Vec<Unit>> {
@@ -47,8 +47,9 @@ pub(super) async fn list_on_demand(
     Ok(mounts)
 }
 
-/// Marks only the inactive `mounts`, which the start is about to mount.
-pub(super) fn write_markers(mounts: &[Unit]) -> io::Result<()> {
+/// Writes a marker file for each inactive mount, which the start is about to mount. A stop unmounts
+/// only the mounts that have a marker.
+pub(super) fn record_mounts_pulled_in_by_start(mounts: &[Unit]) -> io::Result<()> {
     for mount in mounts.iter().filter(|mount| !mount.is_active()) {
         fs::create_dir_all(MARKER_DIR)?;
         fs::write(marker_path(&mount.name), "")?;
@@ -58,7 +59,10 @@ pub(super) fn write_markers(mounts: &[Unit]) -> io::Result<()> {
 
 /// Returns `true` if the group's stop may have to unmount something, even if another resource's
 /// start mounted it.
-pub(super) async fn has_marked_mount(manager: &Manager, group: &UnitGroup) -> zbus::Result<bool> {
+pub(super) async fn needs_mount_pulled_in_by_tierce(
+    manager: &Manager,
+    group: &UnitGroup,
+) -> zbus::Result<bool> {
     for name in mount_dependencies(group) {
         if marker_path(name).exists() && is_on_demand(&manager.load_unit(name).await?) {
             return Ok(true);
@@ -83,7 +87,7 @@ async fn is_unneeded(manager: &Manager, name: &str) -> zbus::Result<bool> {
 }
 
 /// Returns an active mount that stopping the group would unmount.
-pub(super) async fn find_leftover(
+pub(super) async fn find_leftover_mount(
     manager: &Manager,
     group: &UnitGroup,
 ) -> zbus::Result<Option<String>> {

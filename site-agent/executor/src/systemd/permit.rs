@@ -1,7 +1,8 @@
 //! Start permits: files on tmpfs without which systemd skips the start of a managed unit.
 //!
-//! A resource has a permit from its start until its stop begins. A condition cannot read a clock,
-//! so each start first runs `tierce-lease@.service`, which removes the permits that have no lease.
+//! A resource has a permit from its start until its stop begins. A systemd condition cannot read a
+//! clock, so each start first runs `tierce-lease@.service`, which removes the permits that have no
+//! valid lease.
 
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -89,8 +90,9 @@ pub fn revoke_expired_permits() -> Result<(), UnitError> {
     Ok(())
 }
 
-/// Proves that no managed unit has started since a monitor found a resource stopped. It is an
-/// invalid permit, so the check before each start removes it.
+/// A file that proves that no managed unit has started since a monitor found a resource stopped.
+/// The file lies in the permit directory but is not a valid permit, so `revoke_expired_permits`
+/// deletes it before any unit starts.
 pub(crate) struct IdleMarker(io::Result<fs::File>);
 
 impl IdleMarker {
@@ -108,7 +110,8 @@ impl IdleMarker {
     }
 
     pub(crate) fn set(self, is_idle: bool) {
-        let _ = self.0.and_then(|file| file.set_len(is_idle.into())); // if unset, stops ask systemd
+        // An error is ignored, because a stop that finds no marker asks systemd instead.
+        let _ = self.0.and_then(|file| file.set_len(is_idle.into()));
     }
 }
 

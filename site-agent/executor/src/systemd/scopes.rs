@@ -32,8 +32,8 @@ static SCRIPT_READ_SLOTS: Semaphore = Semaphore::const_new(32);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Ownership {
-    /// The scope appeared after the unit's start. Tierce does not stop it, but the resource is not
-    /// stopped until the scope ends.
+    /// The scope appeared after the unit's start. Tierce does not stop such a scope, but the
+    /// resource does not count as stopped until the scope ends.
     Likely,
     /// The scope has contained a child process of the unit.
     Certain,
@@ -115,7 +115,7 @@ pub(super) async fn leftover_scopes_reason(
 }
 
 /// Skips scopes whose ownership is only `Likely`.
-pub(super) async fn stop_owned(manager: &Manager, root: &str) -> zbus::Result<()> {
+pub(super) async fn stop_owned_scopes(manager: &Manager, root: &str) -> zbus::Result<()> {
     for (name, ownership) in read_record(root).unwrap_or_default() {
         if ownership == Ownership::Certain && manager.has_processes(&name).await? {
             super::actions::ignore_job_refusal(&name, manager.stop(&name).await)?;
@@ -189,7 +189,7 @@ struct LaunchCandidate {
 fn launch_candidates(unit: &Unit) -> Vec<LaunchCandidate> {
     let (exec, started_at) = (&unit.exec, start_time_usec(unit));
     let ready_at = unit.properties.active_enter_timestamp_monotonic;
-    // A command can leave `systemd-run` in the background.
+    // Add a margin, because a command can leave `systemd-run` running in the background.
     let margin = UNIT_STARTUP_WINDOW.start.as_micros() as u64;
     let ready_at = if unit.has_completed_start() { ready_at + margin } else { u64::MAX };
     let early = exec.exec_start_pre.iter().chain(&exec.exec_start_post).map(|c| (ready_at, c));
@@ -217,7 +217,8 @@ fn may_launch(text: &str, name: &str) -> bool {
         };
         match prefix_after("--unit") {
             Some(prefix) => name.starts_with(prefix),
-            // `-u` can belong to the child, and a variable can hide an option.
+            // Without `--unit`, guess generously: a `-u` may belong to the launched program, and a
+            // shell variable may hide the option.
             None => {
                 name.starts_with("run-")
                     || prefix_after("-u").is_some_and(|prefix| name.starts_with(prefix))

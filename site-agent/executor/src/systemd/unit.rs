@@ -237,7 +237,8 @@ impl Unit {
             || self.exec.remain_after_exit && self.commands().all(does_nothing)
     }
 
-    /// A worker is any service that is not an umbrella.
+    /// A worker is a service that does real work, unlike one that only groups other units (see
+    /// `is_umbrella`).
     pub(super) fn is_worker_service(&self) -> bool {
         self.unit_type() == "service" && !self.is_umbrella()
     }

@@ -21,10 +21,11 @@ const ROUNDS_PER_MEASUREMENT: u64 = 5;
 const END_ANNOUNCEMENTS: usize = 3;
 /// The UDP port on which Pacemaker's `fence_kdump` listens.
 const FENCE_KDUMP_PORT: u16 = 7410;
-/// A magic number and the version, sent in native byte order.
+/// The message that `fence_kdump` expects: a magic number and a version, in native byte order.
 const FENCE_KDUMP_DATAGRAM: [u32; 2] = [0x1B30_2A40, 1];
 
-/// Repeats the announcement until the machine is reset. May be called before the network is up.
+/// Announces the crash every `ANNOUNCE_INTERVAL` until the machine is reset. May be called before
+/// the network is up.
 pub(crate) fn announce_crash() -> io::Result<()> {
     let identity = load_identity()?;
     let mut writers = BTreeMap::new();
@@ -38,7 +39,8 @@ pub(crate) fn announce_crash() -> io::Result<()> {
     Ok(())
 }
 
-/// Syncs the file systems first, because the peers may then cut the machine's power.
+/// Syncs the file systems first, because the peers may cut this machine's power as soon as they
+/// receive the announcement.
 pub(crate) fn announce_dump_end() -> io::Result<()> {
     let identity = load_identity()?;
     nix::unistd::sync();
@@ -79,7 +81,7 @@ fn send_to_peers(identity: &CrashIdentity, stage: DumpStage, bytes_written: u64)
         // Use one socket per peer, so that datagrams queued for a dead peer do not delay the
         // others.
         let wildcard = if peer.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-        // Sending fails until the network is up.
+        // Errors are ignored, because sending fails until the crash kernel's network is up.
         let _ = UdpSocket::bind(wildcard).and_then(|socket| {
             socket.send_to(&signed, peer)?;
             socket.send_to(&legacy, SocketAddr::new(peer.ip(), FENCE_KDUMP_PORT))

@@ -1,9 +1,10 @@
-//! Gives the crash kernel a key.
+//! Reloads the crash kernel with a key for signing its announcements.
 //!
-//! The distribution knows which kernel, initramfs and arguments to load, so its own loader does the
-//! loading. The loader runs in a private mount namespace, where this program takes the place of
-//! `kexec`. There it appends the key to a copy of the initramfs, and calls the real `kexec`. Key
-//! and copy lie in a ramfs, which is never swapped out and ends with the namespace.
+//! Only the distribution knows which kernel, initramfs and arguments to load, so this module runs
+//! the distribution's loader, such as `kdump-config reload`. The loader runs in a private mount
+//! namespace in which this program is mounted over `kexec`. When called as `kexec`, this program
+//! appends the key to a copy of the initramfs, and calls the real `kexec`. The key and the copy are
+//! kept in a ramfs, which is never swapped out and disappears with the namespace.
 
 #![expect(clippy::disallowed_methods, reason = "this program has no async runtime")]
 
@@ -31,9 +32,10 @@ const KEY_ARCHIVE: &str = "/run/tierce-dump/archive";
 const INITRAMFS_COPY: &str = "/run/tierce-dump/initramfs";
 /// Exists only if the most recent `kexec -p` loaded the key.
 const KEY_LOADED_MARKER: &str = "/run/tierce-dump/has-key";
-/// A loader calls `kexec` several times. It counts as finished after this long without a call.
+/// A crash kernel loader calls `kexec` several times. The loader counts as finished once it has
+/// made no call for this long.
 const LOADER_SETTLE_MS: u16 = 2_000;
-/// Applies only while `kexec` is not installed.
+/// How often `keep_key_loaded` looks for `kexec` again while that program is not installed.
 const KEXEC_SEARCH_INTERVAL_MS: u16 = 60_000;
 
 /// The command line of `arm` and `watch`.
@@ -60,7 +62,7 @@ pub(crate) fn print_result(result: io::Result<PublicKey>) -> ExitCode {
         Ok(key) => (format!("key={key}"), ExitCode::SUCCESS),
         Err(error) => (format!("error={error}").replace(char::is_control, " "), ExitCode::FAILURE),
     };
-    // The reader may have ended meanwhile.
+    // A write error is ignored, because the process that reads stdout may have exited.
     let _ = writeln!(io::stdout(), "{line}");
     code
 }
@@ -76,7 +78,7 @@ fn is_crash_kernel_loaded() -> bool {
     fs::read("/sys/kernel/kexec_crash_loaded").is_ok_and(|flag| flag.starts_with(b"1"))
 }
 
-/// Fails if no crash kernel is loaded, so that it never undoes an operator's unload.
+/// Fails if no crash kernel is loaded, because an operator may have unloaded it on purpose.
 pub(crate) fn reload_with_new_key(request: &ArmRequest<'_>) -> io::Result<PublicKey> {
     if !is_crash_kernel_loaded() {
         return Err(io::Error::other("no crash kernel is loaded"));
@@ -107,8 +109,8 @@ pub(crate) fn reload_with_new_key(request: &ArmRequest<'_>) -> io::Result<Public
 fn intercept_kexec(kexec: &Path) -> io::Result<()> {
     const NONE: Option<&str> = None;
     let bind = |from: &Path, to: &Path| mount(Some(from), to, NONE, MsFlags::MS_BIND, NONE);
-    // Resolve the path first: in the new namespace, the kernel would report it without regard to a
-    // chroot.
+    // Look up this program's path before `unshare`. Afterwards, the kernel would report a path that
+    // ignores an enclosing chroot.
     let program = std::env::current_exe()?;
     fs::create_dir_all(RAMFS_DIR)?;
     unshare(CloneFlags::CLONE_NEWNS)?;
@@ -119,8 +121,9 @@ fn intercept_kexec(kexec: &Path) -> io::Result<()> {
     Ok(bind(&program, kexec)?)
 }
 
-/// Acts as `kexec` for the loader. If the key cannot be added, it makes the loader's own call,
-/// because a crash kernel without a key is better than none.
+/// Handles the loader's call of `kexec`, and adds the key if the call loads a crash kernel. If the
+/// key cannot be added, runs the real `kexec` with the original arguments, because a crash kernel
+/// without a key is better than none.
 pub(crate) fn run_as_kexec(arguments: &[OsString]) -> ExitCode {
     if arguments.iter().any(|arg| arg == "-p" || arg == "--load-panic") {
         let _ = fs::remove_file(KEY_LOADED_MARKER);
@@ -150,7 +153,8 @@ fn redirect_initrd_arg(arguments: &[OsString]) -> Option<(PathBuf, Vec<OsString>
 
 fn load_with_key(initramfs: &Path, arguments: &[OsString]) -> io::Result<()> {
     let mut combined = fs::read(initramfs)?;
-    // An archive begins at a multiple of four. The kernel's LZ4 reader needs four zeros to stop.
+    // Pad with zeros: the appended cpio archive must start at a multiple of four bytes, and the
+    // kernel's LZ4 decompressor needs four zero bytes to detect the end of the original initramfs.
     combined.resize(combined.len().next_multiple_of(4) + 4, 0);
     combined.extend(fs::read(KEY_ARCHIVE)?);
     fs::write(INITRAMFS_COPY, combined)?;
@@ -162,10 +166,12 @@ fn load_with_key(initramfs: &Path, arguments: &[OsString]) -> io::Result<()> {
     }
 }
 
-/// Installs a key now, and again after each use of `kexec` by another program, until stdin closes.
-/// The distribution reloads the crash kernel when processors or memory change, and the kernel does
-/// not report a reload.
-pub(crate) fn keep_armed(args: &[&str]) -> io::Result<()> {
+/// Gives the crash kernel a key now, and again after each use of `kexec` by another program, until
+/// stdin closes.
+///
+/// The distribution reloads the crash kernel when processors or memory change, which drops the key.
+/// The kernel does not report a reload, so this function watches the `kexec` binary instead.
+pub(crate) fn keep_key_loaded(args: &[&str]) -> io::Result<()> {
     let program = std::env::current_exe()?;
     loop {
         // A child process generates the key, so that this long-lived process never holds it.

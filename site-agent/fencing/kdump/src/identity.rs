@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use data_encoding::HEXLOWER;
 use tierce_kdump::SecretKey;
 
-/// The file's path inside the initramfs, and its path after the switch to the real root.
+/// The key file's path inside the initramfs, and its path after the switch to the real root.
 pub(crate) const KEY_FILE_PATHS: [&str; 2] = ["/tierce-dump.key", "/run/tierce-dump.key"];
 
-/// Debian's crash kernel leaves its initramfs, and keeps only `/run`. initramfs-tools reads
-/// `conf.d` before `/run` is mounted, and `param.conf` after each of its scripts.
+/// An initramfs-tools snippet that copies the key to `/run`, the only directory that survives when
+/// Debian's crash kernel switches to the real root. Snippets in `conf.d` run before `/run` is
+/// mounted, so this one defers the copy to `param.conf`, which is sourced after each boot script.
 const PRESERVE_KEY_SCRIPT: &str = "echo 'cp -p /tierce-dump.key /run/' >>/conf/param.conf\n";
 
 /// Everything that the crash kernel needs to sign and address its announcements.

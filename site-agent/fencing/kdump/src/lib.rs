@@ -1,8 +1,8 @@
 //! The datagram with which a crash kernel announces that one boot of a node has ended.
 //!
-//! The end of a boot is final. So an announcement stays true for ever, and needs neither a clock
-//! nor a nonce. A receiver only has to know which boot ran the node's resources. That boot has
-//! published a public key, and only its crash kernel has the private one.
+//! A boot that has ended never resumes, so a replayed announcement is still true, and the format
+//! needs neither a timestamp nor a nonce. A receiver only has to know which boot ran the node's
+//! resources. That boot has published a public key, and only its crash kernel has the private key.
 //!
 //! | bytes | content |
 //! |---|---|
@@ -42,7 +42,7 @@ pub fn listen_address(ring_address: SocketAddr) -> SocketAddr {
 pub enum DumpStage {
     /// The crash kernel runs, and the dump is not complete.
     Dumping = 1,
-    /// The dump is complete or has failed. The machine may lose its power.
+    /// The dump is complete or has failed, so the other nodes may now power the machine off.
     Ended = 2,
 }
 
@@ -99,7 +99,7 @@ impl<'a> CrashAnnouncement<'a> {
     }
 }
 
-/// The key that a boot publishes. Its text is 64 hexadecimal digits.
+/// Verifies the crash announcements for one boot of a node. Its text form is 64 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PublicKey([u8; 32]);
 
@@ -117,7 +117,7 @@ impl FromStr for PublicKey {
     }
 }
 
-/// The key that only a crash kernel has: 32 random bytes.
+/// The random Ed25519 seed with which a crash kernel signs its announcements.
 pub struct SecretKey(pub [u8; 32]);
 
 impl SecretKey {

@@ -1,4 +1,5 @@
-//! `tierce-dump`: gives the crash kernel a key, and announces the crash from there.
+//! `tierce-dump` has two jobs. In the normal kernel, it gives the crash kernel a signing key. In
+//! the crash kernel, it announces the crash to the other nodes.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
@@ -52,7 +53,7 @@ fn main() -> ExitCode {
             Some(request) if *command == "arm" => {
                 return arm::print_result(arm::reload_with_new_key(&request));
             }
-            Some(_) => arm::keep_armed(args),
+            Some(_) => arm::keep_key_loaded(args),
             None => return report_usage_error(),
         },
         Some(["announce"]) => announce::announce_crash(),

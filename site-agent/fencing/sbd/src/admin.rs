@@ -17,7 +17,7 @@ use crate::core::timeouts::{RECEIVER_POLL_INTERVAL, SENDER_POLL_INTERVAL, SbdTim
 use crate::disk::{Disk, DiskError};
 use crate::send::SendError;
 
-/// Uses the keys of `RandomState`, which the standard library seeds from the kernel.
+/// Takes its randomness from `RandomState`, whose keys the standard library seeds from the kernel.
 pub(crate) fn random_id() -> Uuid {
     let half = || u128::from(RandomState::new().hash_one(0));
     Uuid(half() << 64 | half())
@@ -87,7 +87,8 @@ pub fn probe_content(disk: &mut Disk) -> Result<DiskContent, DiskError> {
     })
 }
 
-/// The kernel refuses an exclusive open of a block device that a file system or a mapping uses.
+/// Returns `true` if a file system or a mapping uses `path`, or a loop device backed by it. The
+/// test is an exclusive open, which the kernel refuses for such a block device.
 fn is_device_busy(path: &Path) -> bool {
     let is_busy = |path: &Path| {
         let exclusive = || File::options().read(true).custom_flags(libc::O_EXCL).open(path);
@@ -99,7 +100,8 @@ fn is_device_busy(path: &Path) -> bool {
     is_busy(path) || devices.any(|device| is_same_device(&device, path) && is_busy(&device))
 }
 
-/// Sees through links and loop devices. Returns `false` if either path cannot be inspected.
+/// Resolves symbolic links, and treats a loop device as its backing file. Returns `false` if either
+/// path cannot be inspected.
 pub fn is_same_device(first: &Path, second: &Path) -> bool {
     let identity = |path: &Path| {
         let metadata = path.metadata().ok()?;
@@ -158,7 +160,7 @@ pub struct DiskListing {
     pub slots: Vec<SlotStatus>,
 }
 
-/// Blocks for up to a second, to see whose heartbeat advances.
+/// Re-reads the disk for up to a second, to see which nodes' heartbeats advance.
 ///
 /// # Errors
 ///
@@ -261,7 +263,8 @@ pub fn clear_mailbox(disk: &mut Disk, node: SlotName) -> Result<Option<Message>,
     Ok(pending)
 }
 
-/// Checks, without writing, that `request` could end in a proof. Returns the victim's timeouts.
+/// Checks, without writing a pill, that the reset of the victim of `request` could be proved.
+/// Returns the victim's timeouts.
 ///
 /// # Errors
 ///

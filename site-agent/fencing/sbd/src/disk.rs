@@ -10,7 +10,7 @@ use thiserror::Error;
 
 use crate::core::format::{DiskFault, DiskImage, SectorWrite, TOTAL_SECTORS};
 
-/// In the order in which they are probed. Buffers for direct I/O are aligned to the largest.
+/// The supported sector sizes in bytes, in the order in which `open_direct` tries them.
 const SECTOR_SIZES: [usize; 2] = [512, MAX_SECTOR_BYTES];
 const MAX_SECTOR_BYTES: usize = 4096;
 
@@ -22,8 +22,8 @@ pub struct DiskError {
     pub reason: String,
 }
 
-/// A shared disk. It is opened on first use and again after an error, because paths come and go.
-/// A read or a write may block for minutes. Neither allocates.
+/// A shared disk. It is opened on first use and reopened after an error, because the device may
+/// disappear and come back. Reads and writes do not allocate, but may block for minutes.
 #[derive(Debug)]
 pub struct Disk {
     path: PathBuf,
@@ -51,7 +51,7 @@ impl Disk {
         &self.path
     }
 
-    /// The next transfer opens the path again.
+    /// The next read or write opens the device again.
     pub fn close(&mut self) {
         self.device = None;
     }

@@ -21,7 +21,8 @@ pub struct SendError {
     pub disk_faults: Vec<String>,
 }
 
-/// An unprovable victim is tolerated for this long, because its receiver may just be starting.
+/// If the disks show no usable receiver for the victim, the sender keeps reading for this long
+/// before it gives up, because the receiver may just be starting.
 const RECEIVER_STARTUP_GRACE: Duration = Duration::from_millis(500);
 
 fn lock_sender(sender: &Mutex<PillSender>) -> MutexGuard<'_, PillSender> {
@@ -75,7 +76,7 @@ pub fn send_pill(
         let have_all_responded = !sender.disk_faults().contains(&Some(DiskFault::Unresponsive));
         let is_hopeless = match sender.victim_timeouts() {
             Ok(times) => {
-                now >= times.silent_wait()
+                now >= times.wait_for_silent_victim()
                     && sender.no_proof_reason() == NoProofReason::UnverifiedDisks
             }
             Err(_) => now >= RECEIVER_STARTUP_GRACE && have_all_responded,

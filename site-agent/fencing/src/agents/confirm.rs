@@ -14,21 +14,24 @@ use crate::device::{Agent, Device};
 use crate::failure::{Failure, FailureKind};
 use crate::io::process::Invocation;
 
-/// The start of the line that confirm.py prints.
+/// The prefix of the line in which `confirm.py` prints the device's raw power state.
 const RAW_STATE_PREFIX: &str = "Device: ";
 
 struct RawStatePattern {
     agents: &'static [&'static str],
-    /// A regular expression in Python's syntax. Its only group is the state.
+    /// Extracts the raw state from the device's response. It uses Python's syntax, and its only
+    /// capture group is the state.
     capture_regex: &'static str,
-    /// Must match the entire captured state.
+    /// The device is off only if this matches the entire captured state.
     off_regex: &'static str,
 }
 
-/// Matches any OID with its value. That suffices because the agents read the power state last.
+/// Matches any OID with its value. The OID need not be specific, because the last match is used and
+/// the SNMP agents read the power state last.
 const SNMP_VARBIND_REGEX: &str = r"^(\.[\d.]+ [^\r\n]*)";
 
-/// The sources are the vendors' MIBs and manuals, and the constants in the agents.
+/// How each device spells "off", according to the vendors' MIBs and manuals and the constants in
+/// the agents.
 const RAW_STATE_PATTERNS: &[RawStatePattern] = &[
     RawStatePattern {
         agents: &["fence_amt"],
@@ -76,8 +79,8 @@ const RAW_STATE_PATTERNS: &[RawStatePattern] = &[
         capture_regex: r"(?:,state=|(?:^|: )[^,=\s]+,)([\w -]*),",
         off_regex: "Not Activated|Ready",
     },
-    // A node is cut off if its key is absent. A complete response has at least the local node's
-    // key.
+    // These agents report "off" if the victim's reservation key is not listed, which is also true
+    // of a truncated list. So require at least one key: a complete list has the local node's.
     RawStatePattern {
         agents: &["fence_mpath", "fence_scsi"],
         capture_regex: r"keys? follows?:\s+(0x\w+)",
@@ -145,7 +148,7 @@ fn unconfirmed_off_failure(agent: &Agent, detail: &str) -> Failure {
 }
 
 /// Builds the same status check for `fence_tierce_ipmi`. Returns `None` if the agent does not use
-/// ipmitool, or sets a bridged target or a Kg key.
+/// ipmitool, or if the device needs bridging or a Kg key, which the native client does not support.
 pub(super) fn native_ipmi_recheck(command: &DeviceCommand) -> Option<DeviceCommand> {
     let mut device = Device::clone(&command.device);
     let is_unsupported =
@@ -154,7 +157,8 @@ pub(super) fn native_ipmi_recheck(command: &DeviceCommand) -> Option<DeviceComma
         return None;
     }
     device.agent = Agent::Fence("fence_tierce_ipmi".to_owned());
-    // A BMC without IPMI 2.0 does not answer.
+    // Keep the login short: a BMC without IPMI 2.0 never answers the native client, and would delay
+    // the verdict by the whole timeout.
     device.parameters.remove("login-timeout");
     device.parameters.insert("login_timeout".to_owned(), "1".to_owned());
     Some(DeviceCommand { device: Arc::new(device), ..command.clone() })

@@ -1,7 +1,8 @@
-//! Heartbeat plug-ins. They get parameters in the environment, and action and node as arguments.
+//! Runs the STONITH plug-ins of Linux-HA Heartbeat (`external/*`). They get the device's parameters
+//! in the environment, and the action and the node as arguments.
 //!
 //! A plug-in reports whether it could send its command, not what happened to the node. So it proves
-//! nothing by itself, unless its description has `supports_status_after` (see [`AgentMetadata`]).
+//! nothing by itself, unless its [`AgentMetadata`] has `supports_status_after`.
 
 use std::sync::Arc;
 

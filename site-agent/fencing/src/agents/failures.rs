@@ -31,7 +31,8 @@ const ERROR_PHRASES: &[(&str, FailureKind)] = &[
     ("no such file or directory", FailureKind::NotInstalled),
 ];
 
-/// Parses the format of Tierce's own agents: "\[kind\] message; next step".
+/// Splits an error of Tierce's own agents, `[kind] message; next step`, into kind and message.
+/// Returns `None` if the line does not start with a known kind.
 pub(super) fn parse_native_error(line: &str) -> Option<(FailureKind, &str)> {
     let (kind_name, rest) = line.strip_prefix('[')?.split_once("] ")?;
     let kind = FailureKind::from_name(kind_name)?;

@@ -19,7 +19,8 @@ pub(crate) fn build_invocation(
     command: &DeviceCommand,
 ) -> Invocation {
     let mut input = String::new();
-    // If a name repeats, the last one counts. So the request goes at the end.
+    // If an option is repeated, the agent uses the last value. So the node, plug and action are
+    // written last, where no configured parameter can override them.
     let mut push_option = |name: &str, value: &str| {
         let _ = writeln!(input, "{name}={value}");
     };
@@ -55,7 +56,8 @@ pub(crate) fn build_invocation(
     }
 }
 
-/// Older agents accept `port` and newer ones `plug`. Most accept both.
+/// Returns the parameter in which the agent gets the plug, if any. Older agents call it `port` and
+/// newer ones `plug`, so by default the agent's metadata decides.
 fn plug_parameter_names<'a>(
     configured: &'a PlugArgument,
     metadata: Option<&AgentMetadata>,

@@ -22,7 +22,7 @@ use std::path::PathBuf;
 use crate::core::{DeviceCommand, DeviceResponse, PowerState};
 use crate::device::Agent;
 use crate::failure::{Failure, FailureKind};
-use crate::fencer::Settings;
+use crate::fencer::FencerSettings;
 use crate::io::CassetteKey;
 use crate::io::process::{Invocation, ProcessExit, ProcessOutput};
 use crate::reliability::OffReliability;
@@ -49,10 +49,10 @@ impl Default for AgentDirs {
     }
 }
 
-/// Runs the command. An "off" from an agent based on ipmitool is checked again with the native IPMI
-/// client.
+/// Runs the device's agent for `command`. If an agent based on ipmitool reports "off", the native
+/// IPMI client checks that again, because ipmitool also prints "off" for an empty response.
 pub(crate) async fn execute_command(
-    settings: &Settings,
+    settings: &FencerSettings,
     command: &DeviceCommand,
     stop: impl Future<Output = ()>,
 ) -> DeviceResponse {
@@ -73,7 +73,7 @@ pub(crate) async fn execute_command(
 
 /// `extra_input` holds `name=value` lines, which are appended to the agent's stdin.
 pub(crate) async fn run_agent(
-    Settings { agent_dirs: dirs, io_mode, .. }: &Settings,
+    FencerSettings { agent_dirs: dirs, io_mode, .. }: &FencerSettings,
     command: &DeviceCommand,
     extra_input: &str,
     stop: impl Future<Output = ()>,

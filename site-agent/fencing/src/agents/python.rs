@@ -1,4 +1,5 @@
-//! Runs an unmodified agent that is written in Python, with a prelude that observes it.
+//! Runs an unmodified Python fence agent after a *prelude*: extra Python code that installs hooks
+//! in the same interpreter to observe the agent.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _};

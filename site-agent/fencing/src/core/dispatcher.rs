@@ -35,7 +35,7 @@ pub struct Confirmation {
 
 #[derive(Debug)]
 pub(crate) struct Dispatcher {
-    layout: Arc<Topology>,
+    topology: Arc<Topology>,
     local_node: Arc<str>,
     metadata: MetadataCache,
     device_queues: DeviceQueues,
@@ -43,7 +43,8 @@ pub(crate) struct Dispatcher {
     /// The queue of jobs for each node. The first job is running.
     job_queues: BTreeMap<Arc<str>, VecDeque<OperationId>>,
     pending_commands: BTreeMap<OperationId, PendingCommand>,
-    /// Used to refuse confirmations that contradict a device. Keyed by `node_key`.
+    /// The latest device report that a node has power, keyed by `node_key`. An operator's
+    /// confirmation that the node is off is refused while such a report is recent.
     last_powered_on: BTreeMap<Arc<str>, PowerOnReport>,
     members: BTreeMap<String, Member>,
     /// Fencings that wait for a crash dump to end. Keyed by `node_key`.
@@ -69,15 +70,15 @@ struct PendingCommand {
 
 #[derive(Clone, Copy, Debug)]
 enum CommandOwner {
-    Job { job: OperationId, generation: u32, task_index: usize },
+    Job { job: OperationId, phase_sequence: u32, task_index: usize },
     Query(OperationId),
 }
 
 impl Dispatcher {
     /// `seed` initializes the generator for random fencing delays.
-    pub(crate) fn new(layout: Arc<Topology>, local_node: &str, seed: u64) -> Self {
+    pub(crate) fn new(topology: Arc<Topology>, local_node: &str, seed: u64) -> Self {
         Self {
-            layout,
+            topology,
             local_node: local_node.into(),
             metadata: MetadataCache::new(),
             device_queues: DeviceQueues::default(),
@@ -108,8 +109,8 @@ impl Dispatcher {
         let id = self.next_id();
         let waiter = Waiter { id, deadline: now + request.timeout.min(MAX_TIMEOUT) };
         let levels = match request.action {
-            Action::Unfence => vec![self.layout.all_outlets_for(&request.node)],
-            _ => self.layout.levels_for(&request.node),
+            Action::Unfence => vec![self.topology.all_outlets_for(&request.node)],
+            _ => self.topology.levels_for(&request.node),
         };
         let reason = match levels.first() {
             _ if self.jobs.len() >= MAX_PENDING_REQUESTS => Some(UnknownReason::TooManyRequests),
@@ -140,8 +141,8 @@ impl Dispatcher {
     }
 
     /// Attaches the request to an undecided job with the same node and action, and returns whether
-    /// there was one. That job's future observations postdate the request. A status request may
-    /// also join an off or reboot job.
+    /// there was one. Sharing the verdict is safe, because the job reaches it only after this
+    /// request. A status request may also join an off or reboot job.
     fn try_join_job(
         &mut self,
         now: Instant,
@@ -189,8 +190,8 @@ impl Dispatcher {
         self.effects.push_back(Effect::ReportProgress(id, FenceStep::Queued));
     }
 
-    /// A delay between the minimum and the maximum of the first level's devices, plus the request's
-    /// own delay.
+    /// Draws a random delay from the configured range of each device in `level`, and returns the
+    /// longest one plus the request's own delay. Only off and reboot requests are delayed.
     fn choose_delay(&mut self, request: &Request, level: &[Outlet]) -> Duration {
         let cuts_power = matches!(request.action, Action::Off | Action::Reboot);
         let (Delay::ConfiguredPlus(extra), true) = (request.delay, cuts_power) else {
@@ -206,7 +207,7 @@ impl Dispatcher {
         longest + extra.min(MAX_TIMEOUT)
     }
 
-    /// SplitMix64. Delays must differ between two nodes, but be repeatable in a test.
+    /// The SplitMix64 generator. It is seeded by the caller, so that tests get repeatable delays.
     fn next_random(&mut self) -> u64 {
         self.rng_state = self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.rng_state;
@@ -221,7 +222,7 @@ impl Dispatcher {
         device: &str,
         action: AgentAction,
     ) -> Result<OperationId, FencingError> {
-        let found = self.layout.device(device).cloned();
+        let found = self.topology.device(device).cloned();
         let device = found.ok_or_else(|| FencingError::NoSuchDevice(device.to_owned()))?;
         let id = self.next_id();
         let deadline = now + device.timeout_for(action);
@@ -272,11 +273,11 @@ impl Dispatcher {
         }
         match pending.owner {
             CommandOwner::Query(id) => self.effects.push_back(Effect::RespondToQuery(id, response)),
-            CommandOwner::Job { job: id, generation, task_index } => {
+            CommandOwner::Job { job: id, phase_sequence, task_index } => {
                 let Some(job) = self.jobs.get_mut(&id) else { return };
                 let attempt = job.handle_response(
                     now,
-                    generation,
+                    phase_sequence,
                     task_index,
                     pending.action,
                     &pending.outlet,
@@ -320,7 +321,7 @@ impl Dispatcher {
     }
 
     fn advance_job(&mut self, now: Instant, id: OperationId, mut job: FencingJob) {
-        let generation = job.generation;
+        let previous_sequence = job.phase_sequence;
         let level = job.level_progress();
         job.member = self.members.get(&*job.node).cloned().unwrap_or_default();
         job.advance(now, &self.metadata);
@@ -333,13 +334,13 @@ impl Dispatcher {
             self.effects.extend(job.waiters.iter().map(step));
         }
         self.notify_waiters(now, &mut job);
-        if job.generation != generation {
-            self.cancel_stale_commands(id, job.generation);
+        if job.phase_sequence != previous_sequence {
+            self.cancel_stale_commands(id, job.phase_sequence);
         }
         for planned in job.poll_commands(now) {
             let owner = CommandOwner::Job {
                 job: id,
-                generation: job.generation,
+                phase_sequence: job.phase_sequence,
                 task_index: planned.task_index,
             };
             let node = Some(Arc::clone(&job.node));
@@ -364,11 +365,11 @@ impl Dispatcher {
         }
     }
 
-    /// Cancels the job's commands of every generation but `current_generation`.
-    fn cancel_stale_commands(&mut self, id: OperationId, current_generation: u32) {
+    /// Cancels the commands that the job sent in any phase other than `current_sequence`.
+    fn cancel_stale_commands(&mut self, id: OperationId, current_sequence: u32) {
         let stale = self.pending_commands.iter().filter(|(_, pending)| match pending.owner {
-            CommandOwner::Job { job, generation, .. } => {
-                job == id && generation != current_generation
+            CommandOwner::Job { job, phase_sequence, .. } => {
+                job == id && phase_sequence != current_sequence
             }
             CommandOwner::Query(_) => false,
         });
@@ -430,7 +431,8 @@ impl Dispatcher {
             return Err(refusal(reason, "give your name and how you know that the node is off"));
         }
         let cuts_power = |job: &FencingJob| matches!(job.action, Action::Off | Action::Reboot);
-        // A job that has its verdict is only restoring the power, and continues with that.
+        // Skip jobs that already have a verdict. They are only restoring the power, and the
+        // confirmation must not interrupt that.
         let awaits_proof = |job: &FencingJob| {
             job.node.eq_ignore_ascii_case(&confirmation.node)
                 && cuts_power(job)
@@ -485,11 +487,11 @@ impl Dispatcher {
     }
 
     pub(crate) fn devices(&self) -> &[Arc<Device>] {
-        self.layout.devices()
+        self.topology.devices()
     }
 }
 
-/// Node names are case-insensitive.
+/// Lowercases the name for use as a map key, because node names are case-insensitive.
 fn node_key(node: &str) -> Arc<str> {
     node.to_lowercase().into()
 }

@@ -1,4 +1,5 @@
-//! One fencing. It tries the node's levels until one proves that it is off, then restores power.
+//! Runs one fencing: tries the node's topology levels in order until one proves that the node is
+//! off. For a reboot, it then restores the power.
 //!
 //! Each level gets a share of the remaining time, so a device that hangs cannot use up the time of
 //! the next level. The verdict is reported as soon as it is known. Restoring the power comes
@@ -10,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::outlet_task::{Goal, OutletTask, TaskResult};
+use super::outlet_task::{OutletGoal, OutletTask, TaskResult};
 use super::{DeviceResponse, OperationId, PowerState, new_observation};
 use crate::device::{Agent, Outlet};
 use crate::failure::{Failure, FailureKind};
@@ -25,7 +26,7 @@ use crate::verdict::{
 pub(crate) type MetadataCache = BTreeMap<Agent, Arc<AgentMetadata>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum JobPhase {
     /// An earlier job for the same node is still running.
     Queued,
     Delayed(Instant),
@@ -63,18 +64,19 @@ pub(crate) struct FencingJob {
     pub(crate) is_after_dump: bool,
     levels: Vec<Vec<Outlet>>,
     targets_local_node: bool,
-    phase: Phase,
+    phase: JobPhase,
     requested_at: Instant,
     /// The latest deadline of any waiter.
     deadline: Instant,
     phase_deadline: Instant,
     tasks: Vec<OutletTask>,
-    /// Incremented whenever `tasks` is replaced. Responses to earlier generations are only added to
-    /// `attempts`.
-    pub(crate) generation: u32,
-    /// The outlets of all levels that received an "off". A reboot switches them on again.
+    /// Incremented whenever `tasks` is replaced. Each command carries the value from when it was
+    /// sent, so a late response is recorded in `attempts` but never reaches a new task.
+    pub(crate) phase_sequence: u32,
+    /// Every outlet that was sent an "off", in any level. A reboot switches these on again.
     switched_off: Vec<Outlet>,
-    /// Cleared whenever a command that cuts power is sent.
+    /// The latest device report that the node has power. It is cleared when a command that cuts the
+    /// power is sent, because it is then out of date.
     power_on_observation: Option<Observation>,
     attempts: Vec<DeviceAttempt>,
     pub(crate) verdict: Option<Verdict>,
@@ -100,12 +102,12 @@ impl FencingJob {
             is_after_dump: false,
             levels,
             targets_local_node,
-            phase: Phase::Queued,
+            phase: JobPhase::Queued,
             requested_at: now,
             deadline: waiter.deadline,
             phase_deadline: waiter.deadline,
             tasks: Vec::new(),
-            generation: 0,
+            phase_sequence: 0,
             switched_off: Vec::new(),
             power_on_observation: None,
             attempts: Vec::new(),
@@ -117,32 +119,33 @@ impl FencingJob {
 
     /// Has no effect unless the job is queued.
     pub(crate) fn start(&mut self, now: Instant, delay: Duration) {
-        if self.phase == Phase::Queued {
-            self.phase = Phase::Delayed(now + delay);
+        if self.phase == JobPhase::Queued {
+            self.phase = JobPhase::Delayed(now + delay);
         }
     }
 
-    /// Extends the job's deadline to the waiter's. An earlier `start` shortens a running delay.
+    /// Extends the job's deadline if the waiter's is later. If the job is still in its initial
+    /// delay, that delay now ends at `start` at the latest.
     pub(crate) fn add_waiter(&mut self, waiter: Waiter, start: Option<Instant>) {
         self.waiters.push(waiter);
         self.deadline = self.deadline.max(waiter.deadline);
-        if let (Phase::Delayed(until), Some(start)) = (&mut self.phase, start) {
+        if let (JobPhase::Delayed(until), Some(start)) = (&mut self.phase, start) {
             *until = (*until).min(start);
         }
     }
 
     pub(crate) fn is_finished(&self) -> bool {
-        self.phase == Phase::Finished
+        self.phase == JobPhase::Finished
     }
 
     pub(crate) fn is_restoring_power(&self) -> bool {
-        self.phase == Phase::RestoringPower
+        self.phase == JobPhase::RestoringPower
     }
 
     /// Returns the running level, counted from 1, and the number of levels.
     pub(crate) fn level_progress(&self) -> Option<(usize, usize)> {
         match self.phase {
-            Phase::RunningLevel(index) => Some((index + 1, self.levels.len())),
+            JobPhase::RunningLevel(index) => Some((index + 1, self.levels.len())),
             _ => None,
         }
     }
@@ -151,41 +154,43 @@ impl FencingJob {
         self.power_on_observation.as_ref()
     }
 
-    /// Ends the job because an operator confirmed it or a newer request preempts it. An existing
-    /// verdict is kept.
+    /// Ends the job because an operator has confirmed that the node is off, or because a newer
+    /// request preempts it. An existing verdict is kept.
     pub(crate) fn finish_early(&mut self, now: Instant, verdict: Option<Verdict>) {
         if self.verdict.is_none() {
             (self.verdict, self.decided_at) = (verdict, Some(now));
         }
-        if self.phase == Phase::RestoringPower {
+        if self.phase == JobPhase::RestoringPower {
             self.power_restoration = PowerRestoration::Failed;
         }
-        self.enter_phase(Phase::Finished);
+        self.enter_phase(JobPhase::Finished);
     }
 
-    fn enter_phase(&mut self, next: Phase) {
+    fn enter_phase(&mut self, next: JobPhase) {
         self.phase = next;
         self.tasks.clear();
-        self.generation += 1;
+        self.phase_sequence += 1;
     }
 
     /// Makes all phase transitions that need no further response.
     pub(crate) fn advance(&mut self, now: Instant, metadata: &MetadataCache) {
         loop {
             match self.phase {
-                Phase::Delayed(_) | Phase::AwaitingCrashKernel(_) if self.has_crash_proof() => {
+                JobPhase::Delayed(_) | JobPhase::AwaitingCrashKernel(_)
+                    if self.has_crash_proof() =>
+                {
                     return self.conclude_crashed(now, metadata);
                 }
-                Phase::Queued | Phase::Delayed(_) if now >= self.deadline => {
+                JobPhase::Queued | JobPhase::Delayed(_) if now >= self.deadline => {
                     return self.conclude(Verdict::Unknown(UnknownReason::TimedOut), metadata, now);
                 }
-                Phase::Delayed(until) if now >= until => self.start_after_delay(now, metadata),
-                Phase::AwaitingCrashKernel(wait) => {
+                JobPhase::Delayed(until) if now >= until => self.start_after_delay(now, metadata),
+                JobPhase::AwaitingCrashKernel(wait) => {
                     if !self.try_end_crash_wait(now, wait, metadata) {
                         return;
                     }
                 }
-                Phase::RunningLevel(index) => match self.evaluate_level(now) {
+                JobPhase::RunningLevel(index) => match self.evaluate_level(now) {
                     None => return,
                     Some(Ok(verdict)) => return self.conclude(verdict, metadata, now),
                     Some(Err(_)) if index + 1 < self.levels.len() && now < self.deadline => {
@@ -199,7 +204,7 @@ impl FencingJob {
                         return self.conclude(verdict, metadata, now);
                     }
                 },
-                Phase::RestoringPower if self.tasks.iter().all(|task| task.result.is_some()) => {
+                JobPhase::RestoringPower if self.tasks.iter().all(|task| task.result.is_some()) => {
                     let done = |task: &OutletTask| task.result == Some(TaskResult::Completed);
                     let all_done = self.tasks.iter().all(done);
                     self.power_restoration = if all_done {
@@ -207,13 +212,16 @@ impl FencingJob {
                     } else {
                         PowerRestoration::Failed
                     };
-                    return self.enter_phase(Phase::Finished);
+                    return self.enter_phase(JobPhase::Finished);
                 }
-                Phase::RestoringPower if now >= self.phase_deadline => {
+                JobPhase::RestoringPower if now >= self.phase_deadline => {
                     self.power_restoration = PowerRestoration::Failed;
-                    return self.enter_phase(Phase::Finished);
+                    return self.enter_phase(JobPhase::Finished);
                 }
-                Phase::Queued | Phase::Delayed(_) | Phase::RestoringPower | Phase::Finished => {
+                JobPhase::Queued
+                | JobPhase::Delayed(_)
+                | JobPhase::RestoringPower
+                | JobPhase::Finished => {
                     return;
                 }
             }
@@ -222,15 +230,16 @@ impl FencingJob {
 
     fn start_level(&mut self, now: Instant, level: usize, metadata: &MetadataCache) {
         let goal = match self.action {
-            Action::Off => Goal::Off,
-            Action::Reboot => Goal::Reboot,
-            Action::On => Goal::On,
-            Action::Unfence => Goal::Unfence { is_local: self.targets_local_node },
-            Action::Status => Goal::ReadStatus,
+            Action::Off => OutletGoal::Off,
+            Action::Reboot => OutletGoal::Reboot,
+            Action::On => OutletGoal::On,
+            Action::Unfence => OutletGoal::Unfence { is_local: self.targets_local_node },
+            Action::Status => OutletGoal::ReadStatus,
         };
-        self.enter_phase(Phase::RunningLevel(level));
+        self.enter_phase(JobPhase::RunningLevel(level));
         let remaining = self.deadline.saturating_duration_since(now);
-        // The count is small: at most nine with a topology, otherwise one per device.
+        // Each remaining level gets an equal share of the remaining time, so that a hung device
+        // leaves time for the later levels.
         let remaining_levels = u32::try_from(self.levels.len() - level).unwrap_or(u32::MAX);
         self.phase_deadline = now + remaining / remaining_levels;
         let outlets = self.levels[level].clone();
@@ -245,12 +254,15 @@ impl FencingJob {
             Action::Off | Action::Reboot | Action::Status => TaskResult::ConfirmedOff,
         };
         let succeeded = |task: &OutletTask| match &task.result {
-            Some(TaskResult::Completed) => expected == TaskResult::Completed || !task.can_prove(),
+            Some(TaskResult::Completed) => {
+                expected == TaskResult::Completed || !task.can_prove_off()
+            }
             result => result.as_ref() == Some(&expected),
         };
-        // Gates and auxiliary agents cannot prove anything by themselves.
+        // Heuristic and auxiliary agents do not switch the machine, so a level that has only such
+        // agents cannot prove that the node is off.
         let can_prove =
-            expected == TaskResult::Completed || self.tasks.iter().any(OutletTask::can_prove);
+            expected == TaskResult::Completed || self.tasks.iter().any(OutletTask::can_prove_off);
         if can_prove && self.tasks.iter().all(succeeded) {
             return Some(Ok(self.success_verdict(now)));
         }
@@ -277,14 +289,14 @@ impl FencingJob {
     /// Requires that every task of the level has reached its goal.
     fn success_verdict(&self, now: Instant) -> Verdict {
         let alive = matches!(self.action, Action::On | Action::Unfence);
-        let observed = self.tasks.iter().filter(|task| alive || task.can_prove()).map(|task| {
+        let observed = self.tasks.iter().filter(|task| alive || task.can_prove_off()).map(|task| {
             new_observation(&task.outlet.device, &task.outlet.plug, self.requested_at, now)
         });
         let mut observations: Vec<Observation> = observed.collect();
         if alive {
             return Verdict::Alive(observations.swap_remove(0));
         }
-        let mut proving = self.tasks.iter().filter(|task| task.can_prove()).enumerate();
+        let mut proving = self.tasks.iter().filter(|task| task.can_prove_off()).enumerate();
         if let Some((index, reset)) =
             proving.find_map(|(index, task)| Some((index, task.reset_proof?)))
         {
@@ -294,7 +306,7 @@ impl FencingJob {
             });
         }
         let is_fabric = |task: &OutletTask| task.metadata.as_ref().is_none_or(|d| d.is_fabric);
-        Verdict::Dead(if self.tasks.iter().filter(|task| task.can_prove()).any(is_fabric) {
+        Verdict::Dead(if self.tasks.iter().filter(|task| task.can_prove_off()).any(is_fabric) {
             Proof::CutOff { observations }
         } else {
             Proof::PowerOff { observations }
@@ -310,24 +322,24 @@ impl FencingJob {
             outlet.device.restores_power && agent.is_some_and(|a| !a.is_fabric)
         });
         if self.action != Action::Reboot || !dead || to_restore.is_empty() {
-            return self.enter_phase(Phase::Finished);
+            return self.enter_phase(JobPhase::Finished);
         }
-        self.enter_phase(Phase::RestoringPower);
+        self.enter_phase(JobPhase::RestoringPower);
         let longest =
             to_restore.iter().map(|outlet| outlet.device.timeout_for(AgentAction::On)).max();
         self.phase_deadline = now + longest.unwrap_or_default();
-        self.tasks = create_tasks(to_restore, Goal::On, metadata);
+        self.tasks = create_tasks(to_restore, OutletGoal::On, metadata);
     }
 
     pub(crate) fn poll_commands(&mut self, now: Instant) -> Vec<PlannedCommand> {
         let mut commands = Vec::new();
-        let gate_pending = self.tasks.iter().any(OutletTask::blocks_level);
+        let is_heuristic_pending = self.tasks.iter().any(OutletTask::blocks_level);
         for (index, task) in self.tasks.iter_mut().enumerate() {
-            if gate_pending && !task.blocks_level() {
+            if is_heuristic_pending && !task.blocks_level() {
                 continue;
             }
             let Some(action) = task.poll_action(now) else { continue };
-            if action.cuts_power() && task.can_prove() {
+            if action.cuts_power() && task.can_prove_off() {
                 self.power_on_observation = None;
                 if action == AgentAction::Off && !self.switched_off.contains(&task.outlet) {
                     self.switched_off.push(task.outlet.clone());
@@ -343,19 +355,20 @@ impl FencingJob {
         commands
     }
 
-    /// Returns the attempt to report to the waiters.
+    /// Passes the response to its task, unless that task's phase has ended. Returns the attempt to
+    /// report to the waiters.
     pub(crate) fn handle_response(
         &mut self,
         now: Instant,
-        generation: u32,
+        phase_sequence: u32,
         task: usize,
         action: AgentAction,
         outlet: &Outlet,
         response: DeviceResponse,
     ) -> DeviceAttempt {
         let response = match self.tasks.get(task) {
-            Some(current) if generation == self.generation => {
-                current.classify_gate_failure(response)
+            Some(current) if phase_sequence == self.phase_sequence => {
+                current.classify_heuristic_failure(response)
             }
             _ => response,
         };
@@ -370,8 +383,8 @@ impl FencingJob {
             DeviceResponse::Failed(failure) => Err(failure.clone()),
         };
         let observation = new_observation(&outlet.device, &outlet.plug, self.requested_at, now);
-        let awaits_crash_kernel = matches!(self.phase, Phase::AwaitingCrashKernel(_));
-        if generation == self.generation
+        let awaits_crash_kernel = matches!(self.phase, JobPhase::AwaitingCrashKernel(_));
+        if phase_sequence == self.phase_sequence
             && let Some(task) = self.tasks.get_mut(task)
         {
             let on = response == DeviceResponse::Power(PowerState::On);
@@ -425,19 +438,23 @@ impl FencingJob {
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let phase = match self.phase {
-            Phase::Queued => Some(self.deadline),
-            Phase::Delayed(until) => Some(until.min(self.deadline)),
-            Phase::AwaitingCrashKernel(_) | Phase::RunningLevel(_) | Phase::RestoringPower => {
-                Some(self.phase_deadline)
-            }
-            Phase::Finished => None,
+            JobPhase::Queued => Some(self.deadline),
+            JobPhase::Delayed(until) => Some(until.min(self.deadline)),
+            JobPhase::AwaitingCrashKernel(_)
+            | JobPhase::RunningLevel(_)
+            | JobPhase::RestoringPower => Some(self.phase_deadline),
+            JobPhase::Finished => None,
         };
         let tasks = self.tasks.iter().filter_map(OutletTask::backoff_deadline);
         tasks.chain(phase).chain(self.waiters.iter().map(|waiter| waiter.deadline)).min()
     }
 }
 
-fn create_tasks(outlets: Vec<Outlet>, goal: Goal, metadata: &MetadataCache) -> Vec<OutletTask> {
+fn create_tasks(
+    outlets: Vec<Outlet>,
+    goal: OutletGoal,
+    metadata: &MetadataCache,
+) -> Vec<OutletTask> {
     let task = |outlet: Outlet| {
         let cached = metadata.get(&outlet.device.agent).cloned();
         OutletTask::new(outlet, goal, cached)
@@ -445,8 +462,8 @@ fn create_tasks(outlets: Vec<Outlet>, goal: Goal, metadata: &MetadataCache) -> V
     outlets.into_iter().map(task).collect()
 }
 
-/// The deadline of a command. It is within the phase, and within the time that all attempts share.
-/// A command that cuts the power must also leave time for a status check.
+/// A command must end within the current phase, and within the device's timeout for the action. A
+/// command that cuts the power must also leave time for the status check that follows it.
 fn command_deadline(
     phase_deadline: Instant,
     now: Instant,

@@ -10,7 +10,8 @@
 //! - *VERIFIED*: a proof needs a status check of every outlet of a level, after its last command.
 //! - *UNAMBIGUOUS*: an agent that also reports other states as "off" gives a proof only if the
 //!   machine was on and this agent switched it off.
-//! - *GATES FIRST*: no command is sent in a level before its gates have succeeded.
+//! - *HEURISTICS FIRST*: if a level has heuristic agents, such as `fence_heuristics_ping`, its
+//!   other devices get no command until these have succeeded.
 //! - *FRESH*: a proof uses only observations from after the request.
 //! - *ONE AT A TIME*: a node's second fencing starts only when the first has ended. So the "on" of
 //!   one never overlaps with a status check of the other.
@@ -75,7 +76,8 @@ pub(crate) struct DeviceCommand {
 #[derive(Clone, Debug)]
 pub(crate) enum Effect {
     RunCommand(DeviceCommand),
-    /// The driver must still deliver a response, which frees the device's slot.
+    /// Kills a running command. The driver must still deliver a response for it, because the
+    /// command counts against the device's concurrency limit until then.
     CancelCommand(OperationId),
     ReportProgress(OperationId, FenceStep),
     ReportOutcome(OperationId, Outcome),
@@ -84,10 +86,11 @@ pub(crate) enum Effect {
     AppendHistory(FencingRecord),
 }
 
-/// Progress of a request.
+/// A progress report that is sent to the requester before the verdict.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FenceStep {
-    /// The first command is delayed, so that one of two nodes that fence each other wins.
+    /// The first command is delayed, so that two nodes that fence each other do not both lose
+    /// power.
     Delayed {
         delay_ms: u64,
     },

@@ -17,12 +17,13 @@ use crate::request::AgentAction;
 use crate::verdict::ResetProof;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Goal {
+pub(crate) enum OutletGoal {
     Off,
     /// Like `Off`, except that SBD and agents without a status action get a single "reboot".
     Reboot,
     On,
-    /// Sends "on" to fabric devices, and nothing to power devices.
+    /// Sends "on" to devices that control access to storage or a network, and nothing to power
+    /// devices.
     Unfence {
         is_local: bool,
     },
@@ -34,7 +35,7 @@ pub(crate) enum Goal {
 pub(crate) enum TaskResult {
     ConfirmedOff,
     ObservedOn,
-    /// The agent reported success or "off", which is no proof for the given reason.
+    /// The agent reported success or "off", but that is no proof. The string explains why.
     Unproven(String),
     /// The task succeeded or was skipped, and contributes no proof.
     Completed,
@@ -42,7 +43,7 @@ pub(crate) enum TaskResult {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum OutletStage {
     FetchMetadata,
     FindPlug,
     /// A status check before the first command, for agents of unknown reliability.
@@ -61,17 +62,20 @@ enum Stage {
 #[derive(Debug)]
 pub(crate) struct OutletTask {
     pub(crate) outlet: Outlet,
-    goal: Goal,
-    stage: Stage,
+    goal: OutletGoal,
+    stage: OutletStage,
     pub(crate) metadata: Option<Arc<AgentMetadata>>,
     is_awaiting_response: bool,
     attempts: u32,
-    /// All attempts share one timeout, which starts here.
+    /// When the first attempt was sent. The device's timeout counts from here, and covers all
+    /// retries.
     pub(crate) first_command_at: Option<Instant>,
     accepted_at: Option<Instant>,
-    /// A later status check may still show that the failed command took effect.
+    /// The failure of the last command. It is held back during the following status check, which
+    /// may show that the command took effect anyway.
     last_failure: Option<Failure>,
-    /// Set by `FindPlug`, which makes `VerifyPlugExists` unnecessary.
+    /// The `FindPlug` stage has found the plug in the device's list, so `VerifyPlugExists` can be
+    /// skipped.
     is_plug_listed: bool,
     /// A status check of this task has reported "on".
     was_on: bool,
@@ -83,11 +87,15 @@ pub(crate) struct OutletTask {
 }
 
 impl OutletTask {
-    pub(crate) fn new(outlet: Outlet, goal: Goal, metadata: Option<Arc<AgentMetadata>>) -> Self {
+    pub(crate) fn new(
+        outlet: Outlet,
+        goal: OutletGoal,
+        metadata: Option<Arc<AgentMetadata>>,
+    ) -> Self {
         let mut task = Self {
             outlet,
             goal,
-            stage: Stage::FetchMetadata,
+            stage: OutletStage::FetchMetadata,
             metadata,
             is_awaiting_response: false,
             attempts: 0,
@@ -116,13 +124,16 @@ impl OutletTask {
         if reports_status { OffReliability::Reliable } else { self.outlet.device.reliability }
     }
 
-    /// The other tasks of a level wait until all of its gates have succeeded.
+    /// True for a heuristic agent, such as `fence_heuristics_ping`, that has not succeeded yet. The
+    /// level's other devices must wait for it.
     pub(crate) fn blocks_level(&self) -> bool {
-        self.reliability() == OffReliability::Gate && self.result != Some(TaskResult::Completed)
+        self.reliability() == OffReliability::Heuristic
+            && self.result != Some(TaskResult::Completed)
     }
 
-    /// Turns a gate's transient failure into `HeldBack`. Other responses pass unchanged.
-    pub(crate) fn classify_gate_failure(&self, response: DeviceResponse) -> DeviceResponse {
+    /// Turns a transient failure of a heuristic agent into `HeldBack`, because failing is how such
+    /// an agent forbids the fencing. Other responses pass unchanged.
+    pub(crate) fn classify_heuristic_failure(&self, response: DeviceResponse) -> DeviceResponse {
         match response {
             DeviceResponse::Failed(failure)
                 if self.blocks_level() && !failure.kind.is_permanent() =>
@@ -133,38 +144,45 @@ impl OutletTask {
         }
     }
 
-    pub(crate) fn can_prove(&self) -> bool {
-        self.reliability().can_prove()
+    pub(crate) fn can_prove_off(&self) -> bool {
+        self.reliability().can_prove_off()
     }
 
     /// True once a command was sent, unless it failed permanently.
     pub(crate) fn may_have_taken_effect(&self) -> bool {
         self.first_command_at.is_some()
-            && !matches!(&self.result, Some(TaskResult::Failed(failure)) if failure.kind.is_permanent())
+            && !matches!(
+                &self.result,
+                Some(TaskResult::Failed(failure)) if failure.kind.is_permanent()
+            )
     }
 
     fn goal_action(&self) -> AgentAction {
         match self.goal {
-            Goal::Reboot if self.reliability() == OffReliability::SelfReset => AgentAction::Reboot,
-            Goal::Reboot
+            OutletGoal::Reboot if self.reliability() == OffReliability::SelfReset => {
+                AgentAction::Reboot
+            }
+            OutletGoal::Reboot
                 if !self.supports(AgentAction::Status)
                     && self.supports(AgentAction::Reboot)
-                    && self.can_prove() =>
+                    && self.can_prove_off() =>
             {
                 AgentAction::Reboot
             }
-            Goal::Off | Goal::Reboot => AgentAction::Off,
-            Goal::On | Goal::Unfence { .. } => AgentAction::On,
-            Goal::ReadStatus => AgentAction::Status,
-            Goal::SendNmi => AgentAction::Diag,
+            OutletGoal::Off | OutletGoal::Reboot => AgentAction::Off,
+            OutletGoal::On | OutletGoal::Unfence { .. } => AgentAction::On,
+            OutletGoal::ReadStatus => AgentAction::Status,
+            OutletGoal::SendNmi => AgentAction::Diag,
         }
     }
 
     fn select_start_stage(&mut self) {
-        let cuts_power = matches!(self.goal, Goal::Off | Goal::Reboot);
+        let cuts_power = matches!(self.goal, OutletGoal::Off | OutletGoal::Reboot);
         let participates = match self.reliability() {
-            OffReliability::Gate => cuts_power,
-            OffReliability::Auxiliary => !matches!(self.goal, Goal::ReadStatus | Goal::SendNmi),
+            OffReliability::Heuristic => cuts_power,
+            OffReliability::Auxiliary => {
+                !matches!(self.goal, OutletGoal::ReadStatus | OutletGoal::SendNmi)
+            }
             _ => true,
         };
         if !participates {
@@ -172,7 +190,7 @@ impl OutletTask {
             return;
         }
         let Some(metadata) = &self.metadata else { return };
-        if let Goal::Unfence { is_local } = self.goal {
+        if let OutletGoal::Unfence { is_local } = self.goal {
             if !metadata.is_fabric {
                 self.result = Some(TaskResult::Completed);
                 return;
@@ -191,15 +209,15 @@ impl OutletTask {
             return self.fail(FailureKind::Unsupported, &message);
         }
         self.stage = match self.goal {
-            _ if !self.outlet.is_assigned => Stage::FindPlug,
-            Goal::ReadStatus => Stage::CheckStatus,
+            _ if !self.outlet.is_assigned => OutletStage::FindPlug,
+            OutletGoal::ReadStatus => OutletStage::CheckStatus,
             _ if cuts_power
                 && self.reliability() == OffReliability::Unknown
                 && self.supports(AgentAction::Status) =>
             {
-                Stage::PreCheck
+                OutletStage::PreCheck
             }
-            _ => Stage::SendCommand,
+            _ => OutletStage::SendCommand,
         };
     }
 
@@ -213,40 +231,41 @@ impl OutletTask {
         if self.is_awaiting_response || self.result.is_some() {
             return None;
         }
-        if let Stage::Backoff { until, retry_command } = self.stage {
+        if let OutletStage::Backoff { until, retry_command } = self.stage {
             if now < until {
                 return None;
             }
-            self.stage = if retry_command { Stage::SendCommand } else { Stage::CheckStatus };
+            self.stage =
+                if retry_command { OutletStage::SendCommand } else { OutletStage::CheckStatus };
         }
         self.is_awaiting_response = true;
         Some(match self.stage {
-            Stage::FetchMetadata => AgentAction::Metadata,
-            Stage::FindPlug | Stage::VerifyPlugExists => AgentAction::List,
-            Stage::SendCommand => {
+            OutletStage::FetchMetadata => AgentAction::Metadata,
+            OutletStage::FindPlug | OutletStage::VerifyPlugExists => AgentAction::List,
+            OutletStage::SendCommand => {
                 self.attempts += 1;
                 (self.accepted_at, self.last_failure) = (None, None);
                 self.first_command_at.get_or_insert(now);
                 self.goal_action()
             }
-            Stage::PreCheck => AgentAction::Status,
-            Stage::PowerOnBriefly => AgentAction::On,
-            Stage::CheckStatus | Stage::Backoff { .. } => {
-                self.attempts += u32::from(self.goal == Goal::ReadStatus);
+            OutletStage::PreCheck => AgentAction::Status,
+            OutletStage::PowerOnBriefly => AgentAction::On,
+            OutletStage::CheckStatus | OutletStage::Backoff { .. } => {
+                self.attempts += u32::from(self.goal == OutletGoal::ReadStatus);
                 AgentAction::Status
             }
         })
     }
 
-    /// Preparatory requests get only a small share of the time, because a command must still
-    /// follow.
+    /// True in the stages that prepare an "off" command. They get only a small share of the level's
+    /// time, so that enough remains for the command itself.
     pub(crate) fn is_preparing(&self) -> bool {
-        matches!(self.stage, Stage::PreCheck | Stage::PowerOnBriefly)
+        matches!(self.stage, OutletStage::PreCheck | OutletStage::PowerOnBriefly)
     }
 
     pub(crate) fn backoff_deadline(&self) -> Option<Instant> {
         match self.stage {
-            Stage::Backoff { until, .. } if self.result.is_none() => Some(until),
+            OutletStage::Backoff { until, .. } if self.result.is_none() => Some(until),
             _ => None,
         }
     }
@@ -254,11 +273,11 @@ impl OutletTask {
     pub(crate) fn handle_response(&mut self, now: Instant, response: DeviceResponse) {
         self.is_awaiting_response = false;
         match (self.stage, response) {
-            (Stage::FetchMetadata, DeviceResponse::Metadata(metadata)) => {
+            (OutletStage::FetchMetadata, DeviceResponse::Metadata(metadata)) => {
                 self.metadata = Some(metadata);
                 self.select_start_stage();
             }
-            (Stage::FindPlug, DeviceResponse::PlugList(plugs)) => {
+            (OutletStage::FindPlug, DeviceResponse::PlugList(plugs)) => {
                 if plugs.is_some_and(|plugs| contains_plug(&plugs, &self.outlet.plug)) {
                     (self.outlet.is_assigned, self.is_plug_listed) = (true, true);
                     self.select_start_stage();
@@ -266,7 +285,7 @@ impl OutletTask {
                     self.fail(FailureKind::NoSuchPlug, "the device does not list this node");
                 }
             }
-            (Stage::VerifyPlugExists, DeviceResponse::PlugList(plugs)) => {
+            (OutletStage::VerifyPlugExists, DeviceResponse::PlugList(plugs)) => {
                 if plugs.is_none_or(|plugs| contains_plug(&plugs, &self.outlet.plug)) {
                     self.result = Some(TaskResult::ConfirmedOff);
                 } else {
@@ -275,70 +294,75 @@ impl OutletTask {
                     self.fail(FailureKind::NoSuchPlug, message);
                 }
             }
-            (Stage::PreCheck | Stage::PowerOnBriefly, DeviceResponse::Failed(failure))
-                if failure.kind.is_permanent() =>
-            {
+            (
+                OutletStage::PreCheck | OutletStage::PowerOnBriefly,
+                DeviceResponse::Failed(failure),
+            ) if failure.kind.is_permanent() => {
                 self.result = Some(TaskResult::Failed(failure));
             }
-            (Stage::PreCheck | Stage::PowerOnBriefly, response) => {
+            (OutletStage::PreCheck | OutletStage::PowerOnBriefly, response) => {
                 self.was_on = response == DeviceResponse::Power(PowerState::On);
-                self.stage = Stage::SendCommand;
+                self.stage = OutletStage::SendCommand;
             }
-            (Stage::SendCommand, DeviceResponse::SelfReset(reset)) => {
+            (OutletStage::SendCommand, DeviceResponse::SelfReset(reset)) => {
                 (self.reset_proof, self.result) = (Some(reset), Some(TaskResult::ConfirmedOff));
             }
-            // The SBD agent retries by itself until its timeout. Another pill could hit the next
-            // boot.
+            // Do not retry SBD: its agent has already retried until its timeout, and another poison
+            // pill could hit the node's next boot.
             (_, DeviceResponse::Failed(failure))
                 if self.reliability() == OffReliability::SelfReset =>
             {
                 self.result = Some(TaskResult::Failed(failure));
             }
-            // A second interrupt could stop the crash kernel that the first has started.
-            (Stage::SendCommand, DeviceResponse::Failed(failure)) if self.goal == Goal::SendNmi => {
+            // Do not retry an NMI: the first may have arrived after all, and a second could stop
+            // the crash kernel.
+            (OutletStage::SendCommand, DeviceResponse::Failed(failure))
+                if self.goal == OutletGoal::SendNmi =>
+            {
                 self.result = Some(TaskResult::Failed(failure));
             }
-            (Stage::SendCommand, DeviceResponse::Success) => {
+            (OutletStage::SendCommand, DeviceResponse::Success) => {
                 self.has_switched_off |= self.was_on;
                 self.handle_accepted(now);
             }
-            (Stage::SendCommand, DeviceResponse::SwitchedOff) => {
+            (OutletStage::SendCommand, DeviceResponse::SwitchedOff) => {
                 self.has_switched_off = true;
                 self.handle_accepted(now);
             }
-            (Stage::SendCommand, DeviceResponse::AlreadyOff) => {
+            (OutletStage::SendCommand, DeviceResponse::AlreadyOff) => {
                 let is_outlet = matches!(self.reliability(), OffReliability::AmbiguousOutlet(_));
                 if is_outlet
                     && !self.has_switched_off
                     && !self.has_powered_on
                     && self.supports(AgentAction::On)
                 {
-                    (self.has_powered_on, self.stage) = (true, Stage::PowerOnBriefly);
+                    (self.has_powered_on, self.stage) = (true, OutletStage::PowerOnBriefly);
                 } else {
                     self.handle_accepted(now);
                 }
             }
-            (Stage::SendCommand | Stage::CheckStatus, DeviceResponse::Power(power)) => {
+            (OutletStage::SendCommand | OutletStage::CheckStatus, DeviceResponse::Power(power)) => {
                 self.handle_power_state(now, power);
             }
-            (Stage::SendCommand, DeviceResponse::Failed(failure)) => {
-                let cuts_power = matches!(self.goal, Goal::Off | Goal::Reboot) && self.can_prove();
+            (OutletStage::SendCommand, DeviceResponse::Failed(failure)) => {
+                let cuts_power = matches!(self.goal, OutletGoal::Off | OutletGoal::Reboot)
+                    && self.can_prove_off();
                 if !failure.kind.is_permanent() && cuts_power && self.supports(AgentAction::Status)
                 {
                     self.has_switched_off |= self.was_on; // reset if the status check reports "on"
                     self.last_failure = Some(failure);
-                    self.stage = Stage::CheckStatus;
+                    self.stage = OutletStage::CheckStatus;
                 } else {
                     self.retry_or_finish(now, TaskResult::Failed(failure));
                 }
             }
             (
-                Stage::CheckStatus,
+                OutletStage::CheckStatus,
                 DeviceResponse::Failed(Failure { kind: FailureKind::Unproven, message }),
             ) => {
                 self.handle_indeterminate_state(now, message);
             }
-            (Stage::CheckStatus, DeviceResponse::Failed(failure)) => {
+            (OutletStage::CheckStatus, DeviceResponse::Failed(failure)) => {
                 let first = self.last_failure.take().unwrap_or(failure);
                 self.retry_or_finish(now, TaskResult::Failed(first));
             }
@@ -350,11 +374,11 @@ impl OutletTask {
     fn handle_accepted(&mut self, now: Instant) {
         self.accepted_at = Some(now);
         match self.goal {
-            Goal::On | Goal::Unfence { .. } | Goal::SendNmi => {
+            OutletGoal::On | OutletGoal::Unfence { .. } | OutletGoal::SendNmi => {
                 self.result = Some(TaskResult::Completed);
             }
-            _ if !self.can_prove() => self.result = Some(TaskResult::Completed),
-            _ if self.supports(AgentAction::Status) => self.stage = Stage::CheckStatus,
+            _ if !self.can_prove_off() => self.result = Some(TaskResult::Completed),
+            _ if self.supports(AgentAction::Status) => self.stage = OutletStage::CheckStatus,
             _ => {
                 let reason = "the agent cannot tell whether the machine has power".to_owned();
                 self.result = Some(TaskResult::Unproven(reason));
@@ -368,34 +392,39 @@ impl OutletTask {
             (self.was_on, self.has_switched_off) = (true, false);
         }
         match self.goal {
-            Goal::On | Goal::Unfence { .. } if off => {
+            OutletGoal::On | OutletGoal::Unfence { .. } if off => {
                 let failure = Failure::new(FailureKind::VerifyFailed, "the power is still off");
                 self.retry_or_finish(now, TaskResult::Failed(failure));
             }
-            Goal::On | Goal::Unfence { .. } | Goal::SendNmi => {
+            OutletGoal::On | OutletGoal::Unfence { .. } | OutletGoal::SendNmi => {
                 self.result = Some(TaskResult::Completed);
             }
             _ if off => match self.unproven_reason() {
                 Some(reason) => self.result = Some(TaskResult::Unproven(reason)),
-                None if self.must_verify_plug() => self.stage = Stage::VerifyPlugExists,
+                None if self.must_verify_plug() => self.stage = OutletStage::VerifyPlugExists,
                 None => self.result = Some(TaskResult::ConfirmedOff),
             },
-            Goal::ReadStatus => self.result = Some(TaskResult::ObservedOn),
-            Goal::Off | Goal::Reboot if self.is_settling(now) => {
-                self.stage =
-                    Stage::Backoff { until: now + SETTLE_POLL_INTERVAL, retry_command: false };
+            OutletGoal::ReadStatus => self.result = Some(TaskResult::ObservedOn),
+            OutletGoal::Off | OutletGoal::Reboot if self.is_settling(now) => {
+                self.stage = OutletStage::Backoff {
+                    until: now + SETTLE_POLL_INTERVAL,
+                    retry_command: false,
+                };
             }
-            Goal::Off | Goal::Reboot => self.retry_or_finish(now, TaskResult::ObservedOn),
+            OutletGoal::Off | OutletGoal::Reboot => {
+                self.retry_or_finish(now, TaskResult::ObservedOn);
+            }
         }
     }
 
-    /// The device reports neither "on" nor "off". Shortly after a command, the state may still
-    /// become "off".
+    /// Handles a status that is neither clearly "on" nor "off". If this task has just cut the
+    /// power, it polls again, because the state may still become "off".
     fn handle_indeterminate_state(&mut self, now: Instant, message: String) {
         if !self.has_switched_off {
             self.result = Some(TaskResult::Unproven(message));
         } else if self.is_settling(now) {
-            self.stage = Stage::Backoff { until: now + SETTLE_POLL_INTERVAL, retry_command: false };
+            self.stage =
+                OutletStage::Backoff { until: now + SETTLE_POLL_INTERVAL, retry_command: false };
         } else {
             self.retry_or_finish(now, TaskResult::Unproven(message));
         }
@@ -421,7 +450,7 @@ impl OutletTask {
                 live_state
             }
             OffReliability::Auxiliary
-            | OffReliability::Gate
+            | OffReliability::Heuristic
             | OffReliability::SelfReset
             | OffReliability::Unknown => "is running, as far as Tierce knows",
         };
@@ -437,8 +466,8 @@ impl OutletTask {
         {
             self.result = Some(result);
         } else {
-            let retry_command = self.goal != Goal::ReadStatus;
-            self.stage = Stage::Backoff { until: now + COMMAND_RETRY_DELAY, retry_command };
+            let retry_command = self.goal != OutletGoal::ReadStatus;
+            self.stage = OutletStage::Backoff { until: now + COMMAND_RETRY_DELAY, retry_command };
         }
     }
 }

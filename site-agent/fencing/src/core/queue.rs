@@ -34,7 +34,8 @@ impl DeviceQueues {
         queue.waiting[usize::from(is_query)].push_back(command);
     }
 
-    /// Sends devices as many commands as they can take. Returns those that timed out in the queue.
+    /// Starts as many queued commands as each device allows. Removes the commands that timed out
+    /// while queued, and returns their IDs.
     pub(crate) fn dispatch(
         &mut self,
         now: Instant,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tierce_replay::{Fault, ReplayedOutput, CassettePlayer};
+use tierce_replay::{CassettePlayer, Fault, ReplayedOutput};
 use tierce_tests::random::Random;
 
 use super::dispatcher::{Confirmation, Dispatcher};
@@ -19,7 +19,7 @@ use crate::failure::{Failure, FailureKind};
 use crate::io::process::{ProcessExit, ProcessOutput};
 use crate::metadata::AgentMetadata;
 use crate::request::{Action, AgentAction, Delay, Request};
-use crate::topology::{Level, Target, Topology};
+use crate::topology::{FencingLevel, LevelTarget, Topology};
 use crate::verdict::{FencingRecord, Outcome, PowerRestoration, Proof, UnknownReason, Verdict};
 
 const fn ms(ms: u64) -> Duration {
@@ -47,7 +47,7 @@ enum DeviceBehavior {
     Suspended,
     SupportsNmi,
     /// A heuristic that switches nothing. It succeeds if the flag is true.
-    Gate(bool),
+    Heuristic(bool),
 }
 
 /// Maps (device, plug) to (node, has power). An unknown plug reads as "off", as with some real
@@ -83,14 +83,18 @@ fn new_device(name: &str, parameters: &[(&str, &str)]) -> Device {
     Device::new(name, &agent, parameters.iter().copied()).unwrap()
 }
 
-fn node_level(node: &str, index: u8, devices: &[&str]) -> Level {
+fn node_level(node: &str, index: u8, devices: &[&str]) -> FencingLevel {
     let devices = devices.iter().map(|d| (*d).to_owned()).collect();
-    Level { target: Target::Node(node.to_owned()), index, devices }
+    FencingLevel { target: LevelTarget::Node(node.to_owned()), index, devices }
 }
 
 impl Simulation {
     /// Each entry of `plugs` has the form "device plug node". All plugs start with power.
-    fn new(devices: Vec<(Device, DeviceBehavior)>, levels: Vec<Level>, plugs: &[&str]) -> Self {
+    fn new(
+        devices: Vec<(Device, DeviceBehavior)>,
+        levels: Vec<FencingLevel>,
+        plugs: &[&str],
+    ) -> Self {
         let now = Instant::now();
         let behaviors =
             devices.iter().map(|(d, behavior)| (d.name().to_owned(), *behavior)).collect();
@@ -239,7 +243,7 @@ impl Simulation {
                 match behavior {
                     DeviceBehavior::IgnoresCommands
                     | DeviceBehavior::Suspended
-                    | DeviceBehavior::Gate(_) => {}
+                    | DeviceBehavior::Heuristic(_) => {}
                     DeviceBehavior::DelayedOff(by) if command.action == AgentAction::Off => {
                         self.pending_power_offs.push((self.now + by, key));
                     }
@@ -253,7 +257,7 @@ impl Simulation {
                     (DeviceBehavior::FailsAfterSwitching, AgentAction::Off) => {
                         fail(FailureKind::Broken)
                     }
-                    (DeviceBehavior::Gate(false), _) => fail(FailureKind::VerifyFailed),
+                    (DeviceBehavior::Heuristic(false), _) => fail(FailureKind::VerifyFailed),
                     (DeviceBehavior::ReportsStatusAfterOff, AgentAction::Off) => {
                         DeviceResponse::Power(PowerState::Off)
                     }
@@ -327,8 +331,8 @@ fn metadata_for(behavior: DeviceBehavior) -> AgentMetadata {
     match behavior {
         DeviceBehavior::NoStatusAction => drop(actions.remove(&AgentAction::Status)),
         DeviceBehavior::SupportsNmi => drop(actions.insert(AgentAction::Diag)),
-        DeviceBehavior::Gate(_) => {
-            actions = [AgentAction::Off, AgentAction::On, AgentAction::Monitor].into()
+        DeviceBehavior::Heuristic(_) => {
+            actions = [AgentAction::Off, AgentAction::On, AgentAction::Monitor].into();
         }
         _ => {}
     }
@@ -636,8 +640,9 @@ fn confirmation_requires_operator_and_no_power_on_report() {
     assert!(sim.dispatcher.confirm(sim.now, &confirmation("ana", true)).is_ok());
 }
 
-/// `apply_effects` asserts that no proof arrives while the node has power. This test also checks
-/// every deadline. Set `TIERCE_SEEDS=300000` for a longer run.
+/// The safety check is in `apply_effects`, which panics if a proof arrives while the node has
+/// power. This test also checks that each verdict arrives by its deadline. Set
+/// `TIERCE_SEEDS=300000` for a longer run.
 #[test]
 fn random_devices_never_prove_running_node_dead() {
     let behaviors = [
@@ -740,12 +745,16 @@ fn random_devices_never_prove_running_node_dead() {
     assert!(proven > 300 && alive > 300 && unknown > 300, "one verdict is underrepresented");
 }
 
-/// Recorded from Debian's `fence_ipmilan`. The lying BMC reports success without switching.
+/// Both cassettes were recorded from Debian's `fence_ipmilan`. The working BMC cuts the power, and
+/// the lying BMC reports success without doing so.
 const WORKING_BMC_CASSETTE: &str = include_str!("../../tests/cassettes/ipmilan-obeys.json");
 const LYING_BMC_CASSETTE: &str = include_str!("../../tests/cassettes/ipmilan-lies.json");
 
 /// Returns the duration and the result of the recorded run for `command`.
-fn replay_command(player: &CassettePlayer, command: &DeviceCommand) -> (Option<Duration>, ProcessOutput) {
+fn replay_command(
+    player: &CassettePlayer,
+    command: &DeviceCommand,
+) -> (Option<Duration>, ProcessOutput) {
     let query = agents::cassette_key(command);
     match player.replay_program(&query.request, query.changes_power) {
         Some(ReplayedOutput { duration, exit_code: Some(code), stdout, stderr }) => (
@@ -767,7 +776,8 @@ fn fence_from_cassette(text: &str, faults: impl IntoIterator<Item = (usize, Faul
     let bmc = Device::new("bmc", "fence_ipmilan", [("pcmk_host_list", "n1")]).unwrap();
     let mut sim = Simulation::new(vec![(bmc, DeviceBehavior::Honest)], vec![], &["bmc n1 n1"]);
     sim.player = Some(CassettePlayer::new(text, faults));
-    // Set the true power state at the end of the recording.
+    // A replay does not change the simulated plugs. Set them to the machine's real state after the
+    // recorded "off", so that a false proof is detected.
     sim.plugs.values_mut().for_each(|(_, on)| *on = text == LYING_BMC_CASSETTE);
     sim.fence(Action::Off, ms(20_000)).1
 }

@@ -18,7 +18,7 @@ const FORMAT_VERSION: u32 = 1;
 #[serde(deny_unknown_fields)]
 pub struct Cassette {
     version: u32,
-    /// In the order of their first request.
+    /// Ordered by when each track's first response was recorded.
     pub tracks: Vec<Track>,
 }
 

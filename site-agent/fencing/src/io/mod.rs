@@ -21,7 +21,8 @@ pub enum IoMode {
 pub struct CassetteKey {
     /// The request in one line, such as `status` or `get /redfish/v1/Systems`.
     pub request: String,
-    /// The request may change the responses to later requests.
+    /// True if the request switches the power. Later responses are then recorded on separate
+    /// tracks, because the device answers differently afterwards.
     pub changes_power: bool,
 }
 

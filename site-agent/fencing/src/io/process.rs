@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Instant;
 
-use tierce_sys::process::{CaptureLimit, Interruption, Runner, Termination};
+use tierce_sys::process::{CaptureLimit, Interruption, ProgramRunner, Termination};
 
 use super::cassette::RecordedResponse;
 use crate::limits::{KILL_TIMEOUT, MAX_STDERR_BYTES, MAX_STDOUT_BYTES};
@@ -66,13 +66,13 @@ pub(crate) async fn run(
 ) -> ProcessOutput {
     let mut command = Command::new(&invocation.program);
     command.args(invocation.arguments).env_clear().envs(invocation.environment).current_dir("/");
-    let runner = Runner {
+    let runner = ProgramRunner {
         kill_wait: KILL_TIMEOUT,
         kill_leftovers: true,
         stdin: invocation.stdin.as_bytes(),
         stdout: CaptureLimit::Head(MAX_STDOUT_BYTES),
         stderr: CaptureLimit::Head(MAX_STDERR_BYTES),
-        ..Runner::new(deadline.saturating_duration_since(Instant::now()))
+        ..ProgramRunner::new(deadline.saturating_duration_since(Instant::now()))
     };
     let completion = match runner.run_until(&mut command, stop).await {
         Ok(completion) => completion,
@@ -121,7 +121,8 @@ mod tests {
         Instant::now() + Duration::from_millis(ms)
     }
 
-    /// A killed process does not disappear immediately.
+    /// Returns whether the process ends within ten seconds. It polls, because a killed process does
+    /// not disappear immediately.
     async fn wait_for_exit(pid: &str) -> bool {
         Wait::new("the process exits", Duration::from_secs(10))
             .try_until_async(async || !is_running(pid))

@@ -1,14 +1,15 @@
-//! `fence_tierce_ipmi`: the FenceAgentAPI around [`execute`].
+//! The program `fence_tierce_ipmi`: reads FenceAgentAPI options, and runs the command with
+//! [`execute`].
 
 use std::process::ExitCode;
 
 use data_encoding::HEXLOWER_PERMISSIVE as HEX;
 
-use super::{CipherSuite, Privilege, Target, UdpNetwork, execute};
+use super::{CipherSuite, IpmiTarget, Privilege, UdpNetwork, execute};
 use crate::failure::{Failure, FailureKind};
 use crate::parameter;
 use crate::program::{
-    AgentProgram, BMC_ACTIONS, BMC_PARAMETERS, BMC_SUCCESS_CONDITION, Options, Parameter,
+    AgentOptions, AgentProgram, BMC_ACTIONS, BMC_PARAMETERS, BMC_SUCCESS_CONDITION, Parameter,
     usage_failure,
 };
 
@@ -50,7 +51,7 @@ pub fn main() -> ExitCode {
     })
 }
 
-fn parse_target(options: &Options) -> Result<Target, Failure> {
+fn parse_target(options: &AgentOptions) -> Result<IpmiTarget, Failure> {
     let privilege = match options.get("privlvl") {
         "user" => Privilege::User,
         "operator" => Privilege::Operator,
@@ -72,7 +73,7 @@ fn parse_target(options: &Options) -> Result<Target, Failure> {
         let message = "IPMI 2.0 limits user names to 16 bytes and passwords to 20 bytes";
         return Err(Failure::new(FailureKind::Credentials, message));
     }
-    Ok(Target {
+    Ok(IpmiTarget {
         user: user.to_owned(),
         password,
         privilege,

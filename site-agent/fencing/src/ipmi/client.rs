@@ -37,7 +37,7 @@ pub enum Privilege {
 
 /// The credentials and timeouts for one BMC.
 #[derive(Clone)]
-pub struct Target {
+pub struct IpmiTarget {
     /// At most 16 bytes.
     pub user: String,
     /// At most 20 bytes.
@@ -53,9 +53,9 @@ pub struct Target {
     pub power_timeout: Duration,
 }
 
-impl std::fmt::Debug for Target {
+impl std::fmt::Debug for IpmiTarget {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Target").field("user", &self.user).finish_non_exhaustive()
+        f.debug_struct("IpmiTarget").field("user", &self.user).finish_non_exhaustive()
     }
 }
 
@@ -68,7 +68,7 @@ pub(super) struct Exchange {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum SessionStage {
     OpenSession,
     Rakp1,
     Rakp3,
@@ -79,16 +79,16 @@ enum Stage {
 }
 
 pub(super) struct Client {
-    target: Target,
+    target: IpmiTarget,
     command: PowerCommand,
-    stage: Stage,
+    stage: SessionStage,
     suite_index: usize,
     console_session_id: u32,
     bmc_session_id: u32,
     console_random: [u8; 16],
     bmc_random: [u8; 16],
     bmc_guid: [u8; 16],
-    /// Initialization vectors must be unique, but need not be secret.
+    /// Gives each encrypted request its own initialization vector. It starts at a random value.
     iv_counter: u64,
     keys: Option<SessionKeys>,
     last_sent_sequence: u32,
@@ -106,7 +106,7 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(
-        target: Target,
+        target: IpmiTarget,
         command: PowerCommand,
         random: [u8; 32],
         now: Instant,
@@ -117,9 +117,9 @@ impl Client {
         Self {
             target,
             command,
-            stage: Stage::OpenSession,
+            stage: SessionStage::OpenSession,
             suite_index: 0,
-            // Session ID 0 is reserved for messages outside a session.
+            // Set the lowest bit, because session ID 0 is reserved for messages outside a session.
             console_session_id: u32_at(16) | 1,
             bmc_session_id: 0,
             console_random,
@@ -142,7 +142,7 @@ impl Client {
     }
 
     pub(super) fn result(&self) -> Option<Result<Powered, Failure>> {
-        self.result.clone().filter(|_| self.stage == Stage::CloseSession)
+        self.result.clone().filter(|_| self.stage == SessionStage::CloseSession)
     }
 
     pub(super) fn next_deadline(&self) -> Instant {
@@ -155,19 +155,20 @@ impl Client {
 
     fn fail(&mut self, kind: FailureKind, message: &str) {
         self.result = Some(Err(Failure::new(kind, message)));
-        self.stage = Stage::CloseSession;
+        self.stage = SessionStage::CloseSession;
     }
 
-    fn enter_stage(&mut self, now: Instant, stage: Stage, delay: Duration) {
+    fn enter_stage(&mut self, now: Instant, stage: SessionStage, delay: Duration) {
         self.stage = stage;
         self.request_sequence = (self.request_sequence + 1) % 64;
         (self.request_started_at, self.next_transmit_at, self.retransmit_interval) =
             (now + delay, now + delay, IPMI_RETRANSMIT_INTERVAL);
     }
 
-    /// Close Session is sent once, without waiting for a response.
+    /// Returns the datagram that is due, if any. Requests are retransmitted until they time out,
+    /// except for Close Session, which is sent only once.
     pub(super) fn poll_transmit(&mut self, now: Instant) -> Option<Vec<u8>> {
-        if self.stage != Stage::CloseSession
+        if self.stage != SessionStage::CloseSession
             && now >= self.request_started_at + self.target.response_timeout
         {
             if self.has_bmc_responded {
@@ -176,7 +177,7 @@ impl Client {
                 self.fail(FailureKind::Unreachable, "no response from the BMC");
             }
         }
-        if self.stage == Stage::CloseSession {
+        if self.stage == SessionStage::CloseSession {
             let bmc = self.bmc_session_id.to_le_bytes().to_vec();
             let close =
                 self.keys.is_some().then(|| self.seal_request(NETFN_APP, CMD_CLOSE_SESSION, bmc));
@@ -186,8 +187,9 @@ impl Client {
         if now < self.next_transmit_at {
             return None;
         }
-        // Some BMCs do not answer a request for a cipher suite that they lack.
-        if self.stage == Stage::OpenSession && self.has_sent_open {
+        // Try the next cipher suite with each retransmission, because some BMCs silently ignore a
+        // request for a suite that they lack.
+        if self.stage == SessionStage::OpenSession && self.has_sent_open {
             self.suite_index = (self.suite_index + 1) % self.target.suites.len().max(1);
             self.request_sequence = (self.request_sequence + 1) % 64;
         }
@@ -198,7 +200,7 @@ impl Client {
         let tag = self.request_sequence;
         let bmc = self.bmc_session_id.to_le_bytes();
         Some(match self.stage {
-            Stage::OpenSession => {
+            SessionStage::OpenSession => {
                 let mut payload = vec![tag, privilege, 0, 0];
                 payload.extend(self.console_session_id.to_le_bytes());
                 for (kind, algorithm) in (0..).zip(self.suite().algorithm_ids()) {
@@ -206,14 +208,14 @@ impl Client {
                 }
                 packet::encode_unprotected(PAYLOAD_OPEN_REQUEST, &payload)
             }
-            Stage::Rakp1 => {
+            SessionStage::Rakp1 => {
                 let role = encode_role_and_user(privilege, &self.target.user);
                 let mut payload = [&[tag, 0, 0, 0], &bmc[..], &self.console_random].concat();
                 payload.extend([role[0], 0, 0]);
                 payload.extend(&role[1..]);
                 packet::encode_unprotected(PAYLOAD_RAKP1, &payload)
             }
-            Stage::Rakp3 => {
+            SessionStage::Rakp3 => {
                 let role = encode_role_and_user(privilege, &self.target.user);
                 let parts = [&self.bmc_random[..], &self.console_session_id.to_le_bytes(), &role];
                 let code = self.suite().hmac(&password_key(&self.target.password), &parts);
@@ -222,17 +224,17 @@ impl Client {
                     &[&[tag, 0, 0, 0], &bmc[..], &code].concat(),
                 )
             }
-            Stage::SetPrivilege => {
+            SessionStage::SetPrivilege => {
                 self.seal_request(NETFN_APP, CMD_SET_SESSION_PRIVILEGE, vec![privilege])
             }
-            Stage::ChassisControl => {
+            SessionStage::ChassisControl => {
                 let control = match self.command {
                     PowerCommand::Nmi => DIAGNOSTIC_INTERRUPT,
                     command => u8::from(command == PowerCommand::On),
                 };
                 self.seal_request(NETFN_CHASSIS, CMD_CHASSIS_CONTROL, vec![control])
             }
-            Stage::ChassisStatus | Stage::CloseSession => {
+            SessionStage::ChassisStatus | SessionStage::CloseSession => {
                 self.seal_request(NETFN_CHASSIS, CMD_GET_CHASSIS_STATUS, Vec::new())
             }
         })
@@ -278,11 +280,11 @@ impl Client {
             return None;
         }
         match (self.stage, frame.payload_type) {
-            (Stage::OpenSession, PAYLOAD_OPEN_RESPONSE) => {
+            (SessionStage::OpenSession, PAYLOAD_OPEN_RESPONSE) => {
                 self.handle_open_response(now, *status, payload);
             }
-            (Stage::Rakp1, PAYLOAD_RAKP2) => self.handle_rakp2(now, *status, payload),
-            (Stage::Rakp3, PAYLOAD_RAKP4) => self.handle_rakp4(now, *status, payload),
+            (SessionStage::Rakp1, PAYLOAD_RAKP2) => self.handle_rakp2(now, *status, payload),
+            (SessionStage::Rakp3, PAYLOAD_RAKP4) => self.handle_rakp4(now, *status, payload),
             _ => {}
         }
         None
@@ -296,14 +298,14 @@ impl Client {
         {
             self.suite_index += 1;
             self.has_sent_open = false;
-            return self.enter_stage(now, Stage::OpenSession, Duration::ZERO);
+            return self.enter_stage(now, SessionStage::OpenSession, Duration::ZERO);
         }
         if self.fail_on_error_status(status) {
             return;
         }
         if let Some(bmc) = payload.first_chunk::<4>() {
             self.bmc_session_id = u32::from_le_bytes(*bmc);
-            self.enter_stage(now, Stage::Rakp1, Duration::ZERO);
+            self.enter_stage(now, SessionStage::Rakp1, Duration::ZERO);
         }
     }
 
@@ -330,7 +332,7 @@ impl Client {
                 format!("this is another machine: its GUID is {}", HEX.encode(&self.bmc_guid));
             return self.fail(FailureKind::NoSuchPlug, &message);
         }
-        self.enter_stage(now, Stage::Rakp3, Duration::ZERO);
+        self.enter_stage(now, SessionStage::Rakp3, Duration::ZERO);
     }
 
     fn handle_rakp4(&mut self, now: Instant, status: u8, payload: &[u8]) {
@@ -350,11 +352,11 @@ impl Client {
             return self.fail(FailureKind::Credentials, message);
         }
         self.keys = Some(SessionKeys::derive(suite, &session_key));
-        self.enter_stage(now, Stage::SetPrivilege, Duration::ZERO);
+        self.enter_stage(now, SessionStage::SetPrivilege, Duration::ZERO);
     }
 
-    /// Returns `true` if the session has failed. The codes are from table 13-15 of the IPMI 2.0
-    /// specification.
+    /// Fails the session and returns `true` if `status` is not zero. The codes are from table 13-15
+    /// of the IPMI 2.0 specification.
     fn fail_on_error_status(&mut self, status: u8) -> bool {
         let (kind, message) = match status {
             0 => return false,
@@ -379,41 +381,44 @@ impl Client {
     ) -> Option<Exchange> {
         let (code, data) = response.data.split_first()?;
         let expected = match self.stage {
-            Stage::SetPrivilege => (NETFN_APP, CMD_SET_SESSION_PRIVILEGE),
-            Stage::ChassisControl => (NETFN_CHASSIS, CMD_CHASSIS_CONTROL),
-            Stage::ChassisStatus => (NETFN_CHASSIS, CMD_GET_CHASSIS_STATUS),
+            SessionStage::SetPrivilege => (NETFN_APP, CMD_SET_SESSION_PRIVILEGE),
+            SessionStage::ChassisControl => (NETFN_CHASSIS, CMD_CHASSIS_CONTROL),
+            SessionStage::ChassisStatus => (NETFN_CHASSIS, CMD_GET_CHASSIS_STATUS),
             _ => return None,
         };
         if (response.netfn, response.command) != expected {
             return None;
         }
         let request = match (self.stage, self.command) {
-            (Stage::SetPrivilege, _) => "",
-            (Stage::ChassisControl, PowerCommand::On) => "on",
-            (Stage::ChassisControl, PowerCommand::Nmi) => "diag",
-            (Stage::ChassisControl, _) => "off",
+            (SessionStage::SetPrivilege, _) => "",
+            (SessionStage::ChassisControl, PowerCommand::On) => "on",
+            (SessionStage::ChassisControl, PowerCommand::Nmi) => "diag",
+            (SessionStage::ChassisControl, _) => "off",
             _ => "status",
         };
         let exchange = Exchange {
             request: request.to_owned(),
-            changes_power: self.stage == Stage::ChassisControl,
+            changes_power: self.stage == SessionStage::ChassisControl,
             latency,
             response: RecordedResponse::HexBytes(HEX.encode(&response.data)),
         };
         match self.stage {
-            Stage::SetPrivilege if *code != 0 => {
+            SessionStage::SetPrivilege if *code != 0 => {
                 let message = format!("the user may not have this privilege (code {code:#04x})");
                 self.fail(FailureKind::Refused, &message);
             }
-            Stage::SetPrivilege if self.command == PowerCommand::Status => {
-                self.enter_stage(now, Stage::ChassisStatus, Duration::ZERO);
+            SessionStage::SetPrivilege if self.command == PowerCommand::Status => {
+                self.enter_stage(now, SessionStage::ChassisStatus, Duration::ZERO);
             }
-            Stage::SetPrivilege => self.enter_stage(now, Stage::ChassisControl, Duration::ZERO),
-            // A machine that is already off refuses the command, so the status check decides.
-            Stage::ChassisControl => {
+            SessionStage::SetPrivilege => {
+                self.enter_stage(now, SessionStage::ChassisControl, Duration::ZERO);
+            }
+            // An error code is not a failure yet, because a BMC may refuse "off" for a machine that
+            // is already off. The status check decides.
+            SessionStage::ChassisControl => {
                 self.command_error_code = Some(*code).filter(|code| *code != 0);
                 self.command_acked_at = Some(now);
-                self.enter_stage(now, Stage::ChassisStatus, Duration::ZERO);
+                self.enter_stage(now, SessionStage::ChassisStatus, Duration::ZERO);
             }
             _ => self.handle_chassis_status(now, *code, data.first().copied()),
         }
@@ -434,7 +439,7 @@ impl Client {
         };
         if succeeded {
             self.result = Some(Ok(Powered(on)));
-            self.stage = Stage::CloseSession;
+            self.stage = SessionStage::CloseSession;
         } else if let Some(code) = self.command_error_code {
             let message = format!("the BMC rejected the command (code {code:#04x})");
             self.fail(FailureKind::Refused, &message);
@@ -445,7 +450,7 @@ impl Client {
             let message = format!("the power is still {}", if on { "on" } else { "off" });
             self.fail(FailureKind::VerifyFailed, &message);
         } else {
-            self.enter_stage(now, Stage::ChassisStatus, IPMI_POLL_INTERVAL);
+            self.enter_stage(now, SessionStage::ChassisStatus, IPMI_POLL_INTERVAL);
         }
     }
 }

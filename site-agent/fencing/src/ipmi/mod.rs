@@ -1,11 +1,12 @@
 //! A client for BMCs that speak IPMI 2.0 over RMCP+.
 //!
-//! The shipped agent starts a Python interpreter, which starts `ipmitool` for each request, with
-//! the password among its arguments. After an "off", it waits two seconds before it checks. It
-//! gives the same error for a wrong password, a missing privilege and a wrong cipher suite.
+//! It replaces `fence_ipmilan`, which starts a Python interpreter and then `ipmitool` for each
+//! request, with the password among its arguments. After an "off", that agent waits two seconds
+//! before it checks. It gives the same error for a wrong password, a missing privilege and a wrong
+//! cipher suite.
 //!
 //! Here one session logs in, sends the command, and polls until the power is off. The responses are
-//! signed with the password, and identify the machine ([`Target::expected_guid`]).
+//! signed with the password, and identify the machine (`IpmiTarget::expected_guid`).
 //!
 //! The client is a state machine without I/O. A [`Network`] carries its datagrams and has the
 //! clock. [`UdpNetwork`] is the real network. `tests/replay` has a simulated one.
@@ -20,7 +21,7 @@ use std::io::{self, ErrorKind};
 use std::net::{ToSocketAddrs as _, UdpSocket};
 use std::time::{Duration, Instant};
 
-pub use client::{Privilege, Target};
+pub use client::{IpmiTarget, Privilege};
 pub use packet::CipherSuite;
 
 use crate::failure::{Failure, FailureKind};
@@ -78,7 +79,7 @@ impl Network for UdpNetwork {
             return Ok(None);
         }
         self.0.set_read_timeout(Some(remaining.max(Duration::from_millis(1))))?;
-        // Larger than any response to this client's requests.
+        // This buffer is larger than any response to this client's requests, so none is truncated.
         let mut bytes = [0; 1_024];
         match self.0.recv(&mut bytes) {
             Ok(length) => Ok(Some(bytes[..length].to_vec())),
@@ -98,7 +99,7 @@ impl Network for UdpNetwork {
 /// report the requested power state in time.
 pub fn execute(
     network: &mut impl Network,
-    target: &Target,
+    target: &IpmiTarget,
     command: PowerCommand,
     random: [u8; 32],
     recorder: Option<&Recorder>,

@@ -1,7 +1,7 @@
 //! RMCP+ datagrams, which carry IPMI 2.0 over a network (chapter 13 of the specification).
 //!
-//! Both ends are here, because they compute the same codes: the client in `client.rs`, and the
-//! replayed BMC in `tests/replay`.
+//! This module encodes and decodes both directions, because it serves the client in `client.rs` and
+//! the replayed BMC in `tests/replay`.
 //!
 //! It supports cipher suites 3 (HMAC-SHA1) and 17 (HMAC-SHA256), both with AES-128. The decoder
 //! never panics, and ignores any invalid datagram.
@@ -22,13 +22,13 @@ const FLAG_AUTHENTICATED: u8 = 0x40;
 pub(crate) const PAYLOAD_IPMI_MESSAGE: u8 = 0x00;
 pub const PAYLOAD_OPEN_REQUEST: u8 = 0x10;
 pub const PAYLOAD_OPEN_RESPONSE: u8 = 0x11;
-/// The payload type of the console's challenge.
+/// The first message of the RAKP login handshake: the client's random challenge.
 pub const PAYLOAD_RAKP1: u8 = 0x12;
-/// The payload type of the BMC's challenge and proof.
+/// The second login message: the BMC's challenge, and its proof that it knows the password.
 pub const PAYLOAD_RAKP2: u8 = 0x13;
-/// The payload type of the console's proof.
+/// The third login message: the client's proof that it knows the password.
 pub const PAYLOAD_RAKP3: u8 = 0x14;
-/// The payload type of the BMC's confirmation.
+/// The last login message, with which the BMC confirms the session key.
 pub const PAYLOAD_RAKP4: u8 = 0x15;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,8 @@ pub struct SessionKeys {
 }
 
 impl SessionKeys {
-    /// Derives K1 and K2 from the session integrity key (SIK).
+    /// Derives the signing key (K1 in the specification) and the encryption key (K2) from the
+    /// session integrity key.
     pub fn derive(suite: CipherSuite, session_key: &[u8]) -> Self {
         let integrity = suite.hmac(session_key, &[&[1; 20]]);
         let encryption = suite.hmac(session_key, &[&[2; 20]]);
@@ -202,7 +203,8 @@ pub fn unseal(keys: &SessionKeys, datagram: &[u8]) -> Option<(u32, u32, Vec<u8>)
 /// An IPMI request or response within a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// Always the even network function of the request, also in a response.
+    /// The network function code of the request, which is even. On the wire a response has the next
+    /// odd code, but this field holds the even one for both.
     pub netfn: u8,
     pub command: u8,
     /// Matches a response to its request. Wraps at 64.

@@ -8,8 +8,8 @@ use super::*;
 const WORKING_BMC_CASSETTE: &str = include_str!("../../tests/cassettes/ipmi-obeys.json");
 const GUID: [u8; 16] = *b"the right server";
 
-fn sample_target() -> Target {
-    Target {
+fn sample_target() -> IpmiTarget {
+    IpmiTarget {
         user: "fence".to_owned(),
         password: "hunter2".to_owned(),
         privilege: Privilege::Operator,
@@ -41,8 +41,8 @@ fn fuzzed_datagrams_never_panic_or_complete_session() {
                 client.handle_datagram(now, &datagram).is_none()
                     && client.result().is_none_or(|e| e.is_err())
             );
-            let _ =
-                Bmc::new(WORKING_BMC_CASSETTE, "fence", "hunter2", GUID).handle_datagram(&datagram);
+            let _ = Bmc::from_cassette(WORKING_BMC_CASSETTE, "fence", "hunter2", GUID)
+                .handle_datagram(&datagram);
         }
     });
 }

@@ -16,7 +16,8 @@ use crate::metadata::AgentMetadata;
 use crate::parameter;
 use crate::request::AgentAction;
 
-/// These parameters are left out of the file, because the simulator sets them to reach itself.
+/// Parameters with these prefixes are left out of the device file, because the simulator supplies
+/// its own values to connect the agent to the simulated device.
 const CONNECTION_PARAMETER_PREFIXES: &[&str] = &[
     "ipaddr",
     "ipport",
@@ -66,10 +67,11 @@ pub(super) struct DeviceFile {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     oids: BTreeMap<String, String>,
     #[serde(rename = "rule")]
-    rules: Vec<Rule>,
+    rules: Vec<ResponseRule>,
 }
 
-/// Both labels are empty if the plug was not switched.
+/// The texts with which the device reports the two power states. Both are empty if the plug was not
+/// switched during the recording.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 struct PowerLabels {
     on: String,
@@ -77,7 +79,7 @@ struct PowerLabels {
 }
 
 #[derive(Debug, Serialize)]
-struct Rule {
+struct ResponseRule {
     #[serde(rename = "at")]
     screen: Option<String>,
     #[serde(rename = "hears")]
@@ -140,7 +142,8 @@ impl DeviceFile {
         })
     }
 
-    /// Yields the operator's input: parameter values and plugs.
+    /// Yields the texts that came from the operator and may be private: parameter values and plug
+    /// names.
     pub(super) fn redactable_texts_mut(&mut self) -> impl Iterator<Item = &mut String> {
         self.parameters.values_mut().chain(&mut self.plugs)
     }
@@ -148,7 +151,8 @@ impl DeviceFile {
     /// Derives the rules from `runs` and serializes the file.
     pub(super) fn into_toml(mut self, runs: &[AgentRun]) -> Result<String, Failure> {
         let (first, statuses) = status_runs(runs)?;
-        // Without a difference between "on" and "off", the file only replays the responses.
+        // Inferring the power labels needs three status runs: on, off, and on again. Without them,
+        // the device file replays the recorded responses verbatim.
         let three = <[&AgentRun; 3]>::try_from(&statuses[..]).ok();
         let inferred =
             three.and_then(|all| infer_power_labels(all.map(|run| &*run.dialogue.exchanges)));
@@ -159,7 +163,8 @@ impl DeviceFile {
         self.suppress_echo =
             first.transport.is_terminal() && !runs.iter().any(|run| run.dialogue.echoes_input);
 
-        // Screens are identified by their prompt, unless a request would then have two responses.
+        // A menu screen is normally identified by its prompt. If the same request got different
+        // responses at the same prompt, the screen's whole text is used instead.
         let by_prompt = ScreenClassifier {
             labels: &inferred,
             transport: first.transport,
@@ -167,15 +172,16 @@ impl DeviceFile {
         };
         let uses_whole_response =
             first.transport.is_terminal() && !by_prompt.is_deterministic(runs);
-        // Status runs go first, because the templates are derived from the responses of the first
-        // one.
+        // Put the status runs first: only the first response to a request becomes a rule, and the
+        // templates match only the responses of the first status run.
         let ordered: Vec<_> = statuses.iter().copied().chain(runs).collect();
         self.add_rules(ScreenClassifier { uses_whole_response, ..by_prompt }, &ordered, &templates);
         toml::to_string(&Self { power_labels: inferred, ..self })
             .map_err(|e| unsupported_failure(e.to_string()))
     }
 
-    /// The first response to each step becomes its rule.
+    /// Adds one rule for each distinct pair of screen and request, using the first response to it
+    /// in `runs`.
     fn add_rules(
         &mut self,
         screens: ScreenClassifier<'_>,
@@ -189,7 +195,7 @@ impl DeviceFile {
         let (greeting, prompt) = screens.split_prompt(&escape_placeholders(greeting));
         (self.greeting, self.screens) = (greeting, [(INITIAL_SCREEN.to_owned(), prompt)].into());
         let mut seen = BTreeSet::new();
-        let steps = runs.iter().flat_map(|run| screens.steps(run));
+        let steps = runs.iter().flat_map(|run| screens.requests_with_screens(run));
         for (step, exchange) in steps.filter(|(step, _)| seen.insert(step.clone())) {
             let Exchange { request, is_keystroke, response, status, header } = exchange.clone();
             let template = templates.get(&(&*exchange.request, &*exchange.response)).cloned();
@@ -213,7 +219,7 @@ impl DeviceFile {
                 (next_screen != current_screen).then_some(next_screen),
                 transport.is_terminal().then_some(current_screen),
             );
-            self.rules.push(Rule {
+            self.rules.push(ResponseRule {
                 screen: current_screen,
                 request_pattern,
                 is_keystroke,
@@ -228,7 +234,8 @@ impl DeviceFile {
     }
 }
 
-/// Returns the dialogue of the first status run, and all status runs. Fails if none was tapped.
+/// Returns the dialogue of the first status run, and all status runs. Fails if `tap.py` captured no
+/// traffic in any status run.
 fn status_runs(runs: &[AgentRun]) -> Result<(&Dialogue, Vec<&AgentRun>), Failure> {
     let all: Vec<_> = runs.iter().filter(|run| run.action == AgentAction::Status).collect();
     let not_tapped =
@@ -248,14 +255,16 @@ fn escape_placeholders(text: &str) -> String {
 /// Maps (request, response) to the response with `${power}` in place of the power label.
 type ResponseTemplates<'a> = BTreeMap<(&'a str, &'a str), String>;
 
-/// Compares the exchanges of three status checks: on, off, and on again.
+/// Finds the device's texts for "on" and "off" by comparing three status checks: on, off, and on
+/// again. Returns `None` if no response differs between the first two.
 fn infer_power_labels(
     [on, off, on_again]: [&[Exchange]; 3],
 ) -> Option<(PowerLabels, ResponseTemplates<'_>)> {
     let pairs = on.iter().zip(off).enumerate();
     let differing: Vec<_> =
         pairs.filter(|(_, (a, b))| a.request == b.request && a.response != b.response).collect();
-    // Prefer a response that repeats in the second "on". One with a clock in it differs every time.
+    // Prefer a response that is identical in both "on" checks. Any other may differ from "off" only
+    // because it contains a clock or a counter.
     let repeatable = differing.iter().rfind(|(index, (on, _))| on_again.get(*index) == Some(on));
     let (_, (a, b)) = repeatable.or(differing.last())?;
     let (labels, _) = diff_responses(&a.response, &b.response);
@@ -328,7 +337,7 @@ impl ScreenClassifier<'_> {
         (response[..response.len() - prompt.len()].to_owned(), prompt.to_owned())
     }
 
-    fn steps<'a>(&self, run: &'a AgentRun) -> Vec<(ScreenRequest, &'a Exchange)> {
+    fn requests_with_screens<'a>(&self, run: &'a AgentRun) -> Vec<(ScreenRequest, &'a Exchange)> {
         let all = &run.dialogue.exchanges;
         let before = [&run.dialogue.greeting].into_iter().chain(all.iter().map(|e| &e.response));
         before
@@ -339,22 +348,23 @@ impl ScreenClassifier<'_> {
             .collect()
     }
 
-    /// True if each step always gets the same response. Empty responses are ignored, because an
-    /// agent does not wait for its last one.
+    /// True if the same request on the same screen always got the same response. Empty responses
+    /// are ignored, because an agent exits without waiting for the response to its last request.
     fn is_deterministic(&self, runs: &[AgentRun]) -> bool {
         let mut responses = BTreeMap::new();
-        let steps = runs.iter().flat_map(|run| self.steps(run));
+        let steps = runs.iter().flat_map(|run| self.requests_with_screens(run));
         steps.filter(|(_, exchange)| !exchange.response.is_empty()).all(|(step, exchange)| {
             let response = self.strip_volatile_text(&exchange.response);
             *responses.entry(step).or_insert_with(|| response.clone()) == response
         })
     }
 
-    /// Maps each such step to the simulator's action: "off", "on" or "toggle".
+    /// Finds the requests that switch the power, and maps each to the simulator's action: "off",
+    /// "on" or "toggle".
     fn find_switching_steps(&self, runs: &[&AgentRun]) -> BTreeMap<ScreenRequest, &'static str> {
         let steps_for = |action| -> Vec<ScreenRequest> {
             let runs = runs.iter().filter(|run| run.action == action);
-            runs.flat_map(|run| self.steps(run)).map(|(step, _)| step).collect()
+            runs.flat_map(|run| self.requests_with_screens(run)).map(|(step, _)| step).collect()
         };
         let is_read = |step: &ScreenRequest| is_snmp_read(self.transport, &step.request);
         let (status, mut off, mut on) = (
@@ -364,7 +374,9 @@ impl ScreenClassifier<'_> {
         );
         off.retain(|step| !status.contains(step) && !is_read(step));
         on.retain(|step| !status.contains(step) && !is_read(step));
-        // In a menu, the command comes before its confirmation. In HTTP, it comes after the checks.
+        // Several requests may be unique to "off" or to "on". On a terminal the first is the
+        // command, and the rest confirm it. Elsewhere the last is the command, and the rest prepare
+        // it.
         let command = |own: &[ScreenRequest], other: &[ScreenRequest]| {
             let mut unique =
                 own.iter().filter(|s| !other.contains(s) && !s.request.starts_with("GET "));

@@ -1,4 +1,5 @@
-//! Converts the tapped events of one agent run into the simulator's requests and responses.
+//! Converts the traffic that `tap.py` captured in one agent run into requests and responses for the
+//! fence simulator.
 
 use serde::{Deserialize, Serialize};
 
@@ -42,14 +43,15 @@ impl Transport {
     }
 }
 
-/// In SNMP, a read request is an OID, and a write request is `set OID VALUE`.
+/// One request to the device, and its response. For SNMP, the request is the OID for a read, and
+/// `set OID VALUE` for a write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Exchange {
     pub(super) request: String,
     /// The request was sent without a line ending.
     pub(super) is_keystroke: bool,
     pub(super) response: String,
-    /// The HTTP status or the exit code, unless it is that of a plain success.
+    /// The HTTP status or the tool's exit code. `None` stands for status 200 or exit code 0.
     pub(super) status: Option<i32>,
     pub(super) header: Option<String>,
 }
@@ -73,8 +75,8 @@ struct TerminalTurn {
 }
 
 impl Dialogue {
-    /// A terminal login ends where one of the `secrets` is typed. Returns `None` if the JSON is
-    /// invalid or has no exchange after the login.
+    /// On a terminal, everything up to the typing of one of the `secrets` counts as the login and
+    /// yields no exchange. Returns `None` if the JSON is invalid or has no exchange.
     pub(super) fn from_tap_json(json: &str, secrets: &[String]) -> Option<Self> {
         let events: Vec<TapEvent> = serde_json::from_str(json).ok()?;
         let (mut terminal, mut web, mut tools) = (None, Self::default(), Self::default());
@@ -111,7 +113,8 @@ impl Dialogue {
     ) {
         self.transport = if secure { Transport::Https } else { Transport::Http };
         self.hosts.push(host);
-        // The simulator sends one header. Agents need the one that carries their session or task.
+        // A simulator rule can send only one header, so keep the one that the agent needs: its
+        // session token, or the location of a task.
         let header =
             ["token", "authorization", "set-cookie", "location"].iter().find_map(|suffix| {
                 let name =
@@ -213,7 +216,8 @@ impl Dialogue {
         [requests.collect(), responses.map(String::as_str).collect()]
     }
 
-    /// Yields every text that can end up in the file, except SNMP requests: OIDs are not sensitive.
+    /// Yields every text that can end up in the device file, except SNMP requests, because OIDs are
+    /// not sensitive.
     pub(super) fn redactable_texts_mut(&mut self) -> impl Iterator<Item = &mut String> {
         let Self { transport, login_prompts: login, greeting, hosts, exchanges, echoes_input: _ } =
             self;
@@ -237,7 +241,7 @@ fn strip_cr_and_nul(text: &str) -> String {
     text.replace(['\r', '\0'], "")
 }
 
-/// On a terminal, the last line is the prompt.
+/// Returns the text after the last line break. In terminal output, that is the prompt.
 pub(super) fn last_line(text: &str) -> &str {
     text.rsplit('\n').next().unwrap_or_default()
 }

@@ -1,4 +1,5 @@
-//! Turns a real device into a device file for the simulator, without secrets.
+//! Records a fence agent's exchanges with a real device, and turns them into a device file for the
+//! fence simulator. Secrets are removed.
 //!
 //! Data flow: the unmodified agent runs with `tap.py` → `dialogue` (requests and responses) →
 //! `sensitive` and `redact` (pseudonyms) → `device_file` (rules, and the labels for "on" and
@@ -33,7 +34,7 @@ use crate::request::AgentAction;
 
 /// Agents expect a node name, but it need not be a real one.
 const PLACEHOLDER_NODE: &str = "n1";
-/// The start of the line that tap.py prints.
+/// The prefix of the output line in which `tap.py` prints the agent's recorded traffic as JSON.
 const TAP_LINE_PREFIX: &str = "\nTap: ";
 
 /// One plug of a device that is to be recorded.
@@ -50,9 +51,11 @@ pub struct Recording {
     /// TOML, as docs/fence-simulator.md describes it.
     pub device_file: String,
     pub replacements: Vec<Replacement>,
-    /// Words that remain in the file and do not occur in the agent's source code.
+    /// The words for the operator to review: they remain in the device file, and are not known to
+    /// be public from the agent's source code.
     pub unredacted_words: Vec<String>,
-    /// Set if `status` did not report the expected state. The file contains the responses anyway.
+    /// A warning for the operator if `status` did not report the expected power state. The device
+    /// file contains the responses anyway.
     pub fault: Option<String>,
 }
 
@@ -68,7 +71,7 @@ fn unsupported_failure(message: impl AsRef<str>) -> Failure {
 
 #[derive(Debug, thiserror::Error)]
 pub enum RecordingTargetError {
-    /// Only a cluster uses this parameter.
+    /// The parameter is `action` or starts with `pcmk_`, and so has no meaning in a recording.
     #[error("{0} has no meaning here; name the plug with plug=PLUG")]
     ReservedParameter(String),
     /// The agent would strip characters from this parameter's value.
@@ -80,7 +83,7 @@ pub enum RecordingTargetError {
     ScriptFailed(String),
     #[error("a recording covers one plug; name only one")]
     SeveralPlugs,
-    /// The agent or a parameter is invalid for any device.
+    /// The agent or a parameter failed the checks of `Device::new`.
     #[error(transparent)]
     Device(#[from] crate::FencingError),
 }
@@ -129,8 +132,8 @@ impl RecordingTarget {
         address.unwrap_or(&self.outlet.plug)
     }
 
-    /// True if the configured `device` may power `node` through the recorded plug. Errs towards
-    /// `true`.
+    /// True if switching the plug that is being recorded might cut the power of `node`, judging by
+    /// the configuration of `device`. In doubt, returns `true`.
     pub fn may_power_node(&self, device: &Device, node: &str) -> bool {
         let (recorded, configured) = (&self.outlet.device, Arc::new(device.clone()));
         let same_device = match (recorded.address(), configured.address()) {
@@ -196,7 +199,7 @@ impl RecordingTarget {
             Ok(DeviceResponse::Power(PowerState::On)) if switch => {
                 let mut statuses = Vec::new();
                 for action in [AgentAction::Off, AgentAction::On] {
-                    let _ = run_action(action).await; // the status decides
+                    let _ = run_action(action).await; // the next status shows the effect
                     statuses.push(run_action(AgentAction::Status).await);
                 }
                 if statuses[1] == initial_status {
@@ -259,7 +262,8 @@ impl RecordingSession<'_> {
         {
             return Err(unsupported_failure(format!("the agent has no parameter {name}")));
         }
-        // Such an agent ignores the plug, and would switch a machine that nobody has checked.
+        // An agent with `port_as_ip` ignores the plug and switches the machine at `ip`, which may
+        // not be the machine that the operator means.
         if self.target.has_plug && metadata.parameter_names.contains("port_as_ip") {
             return Err(unsupported_failure(
                 "this agent has no plugs; use ip=ADDRESS without plug",
@@ -277,7 +281,8 @@ impl RecordingSession<'_> {
             node: self.target.has_plug.then(|| PLACEHOLDER_NODE.into()),
             plug,
             metadata: self.metadata.clone(),
-            // The tap waits for the end of each response, so a run takes longer than usual.
+            // Allow twice the usual time, because `tap.py` waits for the end of each response and
+            // so slows the agent down.
             deadline: Instant::now() + 2 * device.timeout_for(action),
             device,
         };
@@ -356,7 +361,7 @@ fn collect_secrets(parameters: &BTreeMap<String, String>) -> Vec<String> {
     parameters.iter().filter_map(secret).filter(|secret| !secret.is_empty()).collect()
 }
 
-/// Resolves both names, which may block.
+/// True if the names are equal or resolve to a common address. The DNS lookups may block.
 fn may_be_same_host(first: &str, second: &str) -> bool {
     use std::net::ToSocketAddrs as _;
     let resolve = |host| (host, 0).to_socket_addrs().into_iter().flatten().collect::<BTreeSet<_>>();
@@ -374,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn plug_matches_node_across_agents_and_host_aliases() {
+    fn may_power_node_compares_resolved_address_and_plug() {
         let map = [("ipaddr", "localhost"), ("pcmk_host_map", "n1:1,7;n2:2")];
         let strip = Device::new("strip", "fence_apc_snmp", map).unwrap();
         let seven = apc_target(&[("ip", "127.0.0.1"), ("plug", "7")]).unwrap();

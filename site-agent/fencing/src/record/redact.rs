@@ -36,8 +36,8 @@ struct Pseudonym {
 
 #[derive(Default)]
 pub(super) struct Pseudonymizer {
-    /// The agent's source code. Its words are public and stay in the file, because the agent may
-    /// depend on them.
+    /// The agent's source code, plus cloud API host names. Words that occur here are not redacted,
+    /// because they are public and the agent may depend on them.
     public_text: String,
     pseudonyms: BTreeMap<String, Pseudonym>,
     /// Each secret with a regex for its encoded forms.
@@ -88,7 +88,8 @@ impl Pseudonymizer {
                 .any(|(offset, _)| is_whole_word(&self.public_text, offset, text))
     }
 
-    /// Cloud API host names must stay, because an agent assembles them from parts.
+    /// Exempts the host names of public cloud APIs from redaction. An agent builds these names
+    /// itself, so on replay it would not use a pseudonym.
     pub(super) fn allow_cloud_hosts<'a>(&mut self, hosts: impl Iterator<Item = &'a String>) {
         let is_cloud = |host: &&String| CLOUD_API_DOMAINS.iter().any(|cloud| host.ends_with(cloud));
         self.public_text.extend(hosts.filter(is_cloud).flat_map(|host| [" ", host]));
@@ -115,7 +116,7 @@ impl Pseudonymizer {
             self.insert(address, TextKind::IpAddress, SIMULATOR_ADDRESS.to_owned());
         }
         for (kind, text) in parameters.values().flat_map(|value| find_by_pattern(value)) {
-            self.learn(kind, text);
+            self.assign_pseudonym(kind, text);
         }
         // Any other word in a parameter is treated as a private name, except in paths and prompts.
         let private = parameters
@@ -123,36 +124,37 @@ impl Pseudonymizer {
             .filter(|(name, value)| !name.contains("prompt") && !value.contains('/'));
         let words = private.flat_map(|(_, value)| value.split(['=', '&', ',']));
         for word in words.filter(|word| word.contains(char::is_alphabetic)) {
-            self.learn(TextKind::Name, word);
+            self.assign_pseudonym(TextKind::Name, word);
         }
     }
 
-    fn learn(&mut self, kind: TextKind, text: &str) {
+    fn assign_pseudonym(&mut self, kind: TextKind, text: &str) {
         if !self.is_public(text) {
             self.insert(text, kind, self.next_pseudonym(kind, text));
         }
     }
 
-    /// Numbers and paths such as "fc1/2" are positions and are kept. Texts in `hide` are treated as
-    /// secrets.
+    /// Assigns pseudonyms to plug names. Numbers and paths such as "fc1/2" are kept, because they
+    /// only denote a position on the device. Texts in `hide` are treated as secrets.
     pub(super) fn learn_plug_names(&mut self, names: &BTreeSet<String>, hide: &[String]) {
         for text in hide {
             self.insert_secret(text, "hidden");
         }
         for name in names.iter().filter(|n| n.contains(char::is_alphabetic) && !n.contains('/')) {
             let is_uuid = find_by_pattern(name).first() == Some(&(TextKind::Uuid, name));
-            self.learn(if is_uuid { TextKind::Uuid } else { TextKind::Name }, name);
+            self.assign_pseudonym(if is_uuid { TextKind::Uuid } else { TextKind::Name }, name);
         }
     }
 
-    /// Each run is a pair of its requests and its responses.
+    /// Assigns pseudonyms to the sensitive texts in `runs`. Each run is `[requests, responses]`.
     pub(super) fn learn_from_runs<'a>(&mut self, runs: &[[Vec<&'a str>; 2]]) {
         let responses = runs.iter().flat_map(|[_, responses]| responses);
         let (public_values, values): (Vec<_>, _) = responses
             .flat_map(|response| classify_keyed_values(response))
             .partition(|(kind, _)| *kind == TextKind::Public);
         let find_in_run = |[requests, responses]: &[Vec<&'a str>; 2]| {
-            // An agent may read a key from a file.
+            // Search the requests for tokens too, because an agent may send a key that it read from
+            // a file and that appears in no parameter.
             let sent = requests.iter().flat_map(|text| find_by_pattern(text));
             let sent =
                 sent.filter(|(kind, text)| *kind == TextKind::Token && !text.contains(['=', '/']));
@@ -161,8 +163,8 @@ impl Pseudonymizer {
         let runs: Vec<_> = runs.iter().map(find_in_run).collect();
         let sets: Vec<BTreeSet<_>> = runs.iter().map(|r| r.iter().map(|f| f.1).collect()).collect();
         for &(kind, text) in runs.iter().flatten() {
-            // A value that occurs in only one run is a session ID. All get the same pseudonym,
-            // because the simulator replays a single session.
+            // A token or UUID that occurs in only one run is taken to be a session ID. All of these
+            // share one pseudonym, because the simulator replays a single session.
             let is_single_run = sets.iter().filter(|set| set.contains(text)).count() == 1;
             match kind {
                 TextKind::Token if is_single_run && !self.is_public(text) => {
@@ -171,13 +173,14 @@ impl Pseudonymizer {
                 TextKind::Uuid if is_single_run => {
                     self.insert(text, kind, "00000000-0000-4000-8000-000000000000".to_owned());
                 }
-                _ => self.learn(kind, text),
+                _ => self.assign_pseudonym(kind, text),
             }
         }
-        // A word such as "Off" must stay, even if it also is the value of another key.
+        // A value that is public under one key, such as "Off" for a power state, is kept under all
+        // keys, because a pseudonym would replace it everywhere.
         let public_values: BTreeSet<_> = public_values.into_iter().map(|(_, text)| text).collect();
         for (kind, text) in values.into_iter().filter(|(_, text)| !public_values.contains(text)) {
-            self.learn(kind, text);
+            self.assign_pseudonym(kind, text);
         }
     }
 
@@ -250,10 +253,11 @@ impl Pseudonymizer {
 }
 
 fn is_whole_word(text: &str, offset: usize, word: &str) -> bool {
-    let joins = |remaining: &str, right: &str| {
-        remaining.ends_with(char::is_alphanumeric) && right.starts_with(char::is_alphanumeric)
+    let joins = |left: &str, right: &str| {
+        left.ends_with(char::is_alphanumeric) && right.starts_with(char::is_alphanumeric)
     };
-    // A terminal's colour code ends with a letter.
+    // A word may directly follow a terminal colour code. The letter that ends such a code must not
+    // count as part of the word.
     let before = &text[..offset];
     let coloured = before.rsplit_once("\u{1b}[").is_some_and(|(_, code)| {
         code.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';').len() == 1

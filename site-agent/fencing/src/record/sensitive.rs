@@ -21,7 +21,8 @@ pub(super) enum TextKind {
     Public,
 }
 
-/// The group `value` captures the text. The first pattern that matches a text decides its kind.
+/// In each regex, the group `value` captures the sensitive text. If several match the same text,
+/// the first decides its kind.
 const SENSITIVE_PATTERNS: &[(TextKind, &str)] = &[
     (TextKind::Uuid, r"(?i)(?<value>[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12})"),
     (
@@ -37,14 +38,15 @@ const SENSITIVE_PATTERNS: &[(TextKind, &str)] = &[
             ["']? [\ \t]* [:=>] [\ \t]* ["']? (?<value>[^"'<>,;&\s{\[]+)"#,
     ),
     (TextKind::Token, r"(?<value>[A-Za-z\d+/]{40,}=+|[\w+=-]{20,})"),
-    // A string in SNMP.
+    // An SNMP string value, which the dialogue stores with the prefix "s ".
     (TextKind::Name, r"^s (?<value>[^/\n]*[A-Za-z][^/\n]*)$"),
     (TextKind::Name, r"(?<value>[\w.-]+)@[\w.-]"),
     (TextKind::Name, r"[\w.-]@(?<value>[\w.-]*\w)"),
     (TextKind::Name, r"(?i)\b(?<value>([a-z\d-]+\.){2,}[a-z]{2,})\b"),
 ];
 
-/// A value on a terminal ends at the end of the line or at two spaces. After "=", a comma also ends
+/// Matches `label: value` and `label = value` in terminal output, for labels such as "serial" or
+/// "contact". The value ends at the end of the line or at two spaces. After "=", a comma also ends
 /// it.
 const LABELLED_VALUE_REGEX: &str = r"(?ix)
     (serial[\w\ .]{0,8}|s/n|\bsn|\bsku|asset[\w\ ]{0,5}|location|contact|owner|name|descr\w*|label)
@@ -53,7 +55,8 @@ const LABELLED_VALUE_REGEX: &str = r"(?ix)
 const JSON_STRING_REGEX: &str = r#""(?<value>([^"\\]|\\.)*)"(?<key>\s*:)?"#;
 const XML_VALUE_REGEXES: &[&str] =
     &[r#"(?<key>[\w:-]+)\s*=\s*"(?<value>[^"]*)""#, r"<(?<key>[\w:-]+)[^<>]*>(?<value>[^<>]+)<"];
-const PUBLIC_FIELD_REGEX: &str = r"(?ix) state|status|power|presence|health|online|running|type|version|model
+const PUBLIC_FIELD_REGEX: &str = "(?ix) state|status|power|presence|health|online|running|type\
+    |version|model
     |firmware|manufacturer|vendor|message|error|result|code$|href|dn$|odata|xmlns|encoding";
 
 fn compile_regex(pattern: &str) -> Regex {
@@ -90,7 +93,8 @@ pub(super) fn find_by_pattern(text: &str) -> Vec<(TextKind, &str)> {
             let (is_whole_match, value) = (groups[0].len() == value.len(), value.as_str().trim());
             let is_sensitive = match kind {
                 TextKind::IpAddress => is_ip_address(value),
-                // A long word without a digit is a name in the device's API.
+                // A long word without a label counts as a token only if it mixes letters and
+                // digits. Otherwise it is probably an identifier of the device's API.
                 TextKind::Token if is_whole_match => {
                     value.contains(char::is_numeric) && value.contains(char::is_alphabetic)
                 }
@@ -102,7 +106,8 @@ pub(super) fn find_by_pattern(text: &str) -> Vec<(TextKind, &str)> {
     matches
 }
 
-/// Some devices pad the parts of an IPv4 address with zeros.
+/// Parses IPv4 by hand, because some devices pad its parts with zeros, which `Ipv4Addr` rejects.
+/// 0.0.0.0 does not count.
 fn is_ip_address(text: &str) -> bool {
     let parts: Option<Vec<u8>> = text.split('.').map(|part| part.parse().ok()).collect();
     parts.is_some_and(|parts| parts.len() == 4 && parts != [0; 4])
@@ -145,7 +150,8 @@ pub(super) fn classify_keyed_values(text: &str) -> Vec<(TextKind, &str)> {
     let kind = |(key, value): (&str, _)| {
         let value: &str = str::trim(value);
         let is_number = value.len() < 6 && !value.contains(char::is_alphabetic);
-        // A request may repeat a part of a path. So only the names in it are replaced.
+        // A path is not replaced as a whole, because later requests may reuse parts of it.
+        // Sensitive names inside the path are still replaced.
         let is_public = is_number
             || value.starts_with('/')
             || public_fields.is_match(key) && !key.to_lowercase().contains("service");

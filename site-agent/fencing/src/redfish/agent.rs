@@ -1,8 +1,9 @@
-//! `fence_tierce_redfish`: the FenceAgentAPI around [`execute`].
+//! The program `fence_tierce_redfish`: reads FenceAgentAPI options, and runs the command with
+//! [`execute`].
 
 use std::process::ExitCode;
 
-use super::{CertificateTrust, HttpsService, Target, execute};
+use super::{CertificateTrust, HttpsService, RedfishTarget, execute};
 use crate::failure::Failure;
 use crate::program::{AgentProgram, BMC_ACTIONS, BMC_PARAMETERS, BMC_SUCCESS_CONDITION, Parameter};
 
@@ -43,7 +44,7 @@ pub(crate) fn validate_parameters(lines: &str) -> Result<(), Failure> {
 pub fn main() -> ExitCode {
     PROGRAM.run_bmc_agent(|options| {
         let system = options.get("systems_uri");
-        let target = Target {
+        let target = RedfishTarget {
             system_path: Some(system.to_owned()).filter(|system| !system.is_empty()),
             expected_guid: options.guid()?,
             power_timeout: options.duration("power_timeout")?,

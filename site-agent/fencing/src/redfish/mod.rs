@@ -1,6 +1,6 @@
 //! A client for BMCs that have a Redfish web service.
 //!
-//! If a service has several systems, the shipped agent takes the last one. It also ignores the
+//! It replaces `fence_redfish`, which takes the last system if a service has several, ignores the
 //! response to a command, and waits forever for a silent service. This client requires the system
 //! to be named unless there is only one, and checks that every response is about that system. Only
 //! the state `Off` counts as off, not `PoweringOff` or null.
@@ -50,7 +50,7 @@ pub trait RedfishService {
 
 /// The system to switch.
 #[derive(Clone, Debug, Default)]
-pub struct Target {
+pub struct RedfishTarget {
     /// If `None`, the service must have exactly one system.
     pub system_path: Option<String>,
     /// 32 lower-case hexadecimal digits. If set, a system with another UUID is rejected.
@@ -67,7 +67,7 @@ pub struct Target {
 /// identified, or if it does not report the requested power state in time.
 pub fn execute(
     service: &mut impl RedfishService,
-    target: &Target,
+    target: &RedfishTarget,
     command: PowerCommand,
     recorder: Option<&Recorder>,
 ) -> Result<Powered, Failure> {
@@ -93,7 +93,8 @@ pub fn execute(
         if power == Ok(Powered(command == PowerCommand::On)) {
             return power;
         }
-        // A service that has answered a command with an error may have carried it out anyway.
+        // Report a rejected command only after reading an unchanged power state, because a service
+        // may carry out a command that it answered with an error.
         if let (Ok(_), Some(rejection)) = (&power, &rejection) {
             return Err(rejection.clone());
         }
@@ -159,7 +160,7 @@ impl<S: RedfishService> Client<'_, S> {
         Err(Failure::new(FailureKind::NoSuchPlug, message))
     }
 
-    fn fetch_system(&mut self, path: &str, target: &Target) -> Result<Value, Failure> {
+    fn fetch_system(&mut self, path: &str, target: &RedfishTarget) -> Result<Value, Failure> {
         let system = self.request(path, None)?;
         let actual_path = system["@odata.id"].as_str().unwrap_or_default().trim_end_matches('/');
         if actual_path != path {
@@ -203,7 +204,8 @@ pub fn cassette_key(path: &str, body: Option<&Value>) -> CassetteKey {
     CassetteKey { request: line, changes_power: body.is_some() }
 }
 
-/// Keeps serial numbers, addresses and the like out of recordings.
+/// Keeps only the properties that this client reads, so that serial numbers, addresses and the like
+/// stay out of recordings.
 fn filter_used_properties(body: &Value) -> Value {
     let names = ["@odata.id", "Members", "PowerState", "UUID", "Actions"];
     let kept = names.into_iter().filter_map(|name| Some((name, body.get(name)?.clone())));

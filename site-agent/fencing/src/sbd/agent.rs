@@ -1,4 +1,5 @@
-//! `fence_tierce_sbd`: the FenceAgentAPI around the sender of `tierce_sbd`.
+//! The program `fence_tierce_sbd`: reads FenceAgentAPI options, and sends a poison pill with
+//! `tierce_sbd`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -13,11 +14,11 @@ use tierce_sbd::{DiskError, SendError};
 use super::{PROOF_LINE_PREFIX, watch};
 use crate::failure::{Failure, FailureKind};
 use crate::parameter;
-use crate::program::{AgentProgram, Options, Parameter, usage_failure};
+use crate::program::{AgentOptions, AgentProgram, Parameter, usage_failure};
 use crate::verdict::ResetEvidence;
 
 static PROGRAM: AgentProgram = AgentProgram {
-    name: super::AGENT_PATH,
+    name: super::SBD_AGENT_NAME,
     short_description: "Fence agent that sends a poison pill over shared disks (SBD)",
     success_condition: "It succeeds only when the watchdog of the node must have fired",
     actions: &["off", "reboot", "status", "monitor", "watch", "metadata", "validate-all"],
@@ -100,7 +101,7 @@ pub(crate) fn validate_parameters(lines: &str) -> Result<(), Failure> {
     parse_disks(&PROGRAM.parse_lines(lines).validate()?).map(drop)
 }
 
-fn parse_disks(options: &Options) -> Result<Vec<PathBuf>, Failure> {
+fn parse_disks(options: &AgentOptions) -> Result<Vec<PathBuf>, Failure> {
     let disks: Vec<PathBuf> =
         parameter::split_list(options.get("devices")).map(PathBuf::from).collect();
     let is_valid =
@@ -111,7 +112,7 @@ fn parse_disks(options: &Options) -> Result<Vec<PathBuf>, Failure> {
     Ok(disks)
 }
 
-fn parse_pill_request(options: &Options) -> Result<PillRequest, Failure> {
+fn parse_pill_request(options: &AgentOptions) -> Result<PillRequest, Failure> {
     let named = ["plug", "nodename"].map(|name| options.get(name));
     let victim = named.into_iter().find(|name| !name.is_empty()).and_then(SlotName::new);
     let host = nix::unistd::gethostname().unwrap_or_default();
@@ -145,7 +146,8 @@ fn classify_send_error(error: &SendError) -> Failure {
     Failure::new(kind, error.to_string())
 }
 
-/// Returns the successful results, or fails if they are fewer than a pill needs.
+/// Returns the successful results. Fails unless a majority of the disks succeeded, because a poison
+/// pill must reach that many.
 fn require_disk_quorum<T>(results: Vec<Result<T, DiskError>>) -> Result<Vec<T>, Failure> {
     let errors = results.iter().filter_map(|result| Some(result.as_ref().err()?.to_string()));
     let (errors, needed) = (errors.collect::<Vec<_>>().join("; "), write_quorum(results.len()));
@@ -157,8 +159,8 @@ fn require_disk_quorum<T>(results: Vec<Result<T, DiskError>>) -> Result<Vec<T>, 
     }
 }
 
-/// Never reports "off": a running receiver shows that the node has power, but no disk content shows
-/// the opposite.
+/// Prints "Status: ON" or fails. It never reports "off", because a node that is silent on the disks
+/// may have lost only its access to them.
 fn report_status(disks: &[PathBuf], request: PillRequest) -> Result<(), Failure> {
     admin::check_fenceable(disks, request, DISK_TIMEOUT).map_err(|e| classify_send_error(&e))?;
     let listings: Vec<DiskListing> =

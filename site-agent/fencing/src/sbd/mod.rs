@@ -1,8 +1,8 @@
 //! SBD as a fence device: the node resets itself, and the proof is that its watchdog has fired.
 //!
-//! With the parameter `devices`, the program `fence_tierce_sbd` sends a pill over these disks. It
-//! is a process of its own, because a disk can hang it. Without disks, the fencer only waits: a
-//! node that has lost its quorum stops petting its watchdog.
+//! If the parameter `devices` names shared disks, the program `fence_tierce_sbd` writes a poison
+//! pill to them. It runs as a separate process, because disk I/O can hang. Without disks, the
+//! fencer only waits, because a node that has lost its quorum stops petting its watchdog.
 
 mod agent;
 #[cfg(test)]
@@ -25,19 +25,20 @@ pub use watch::DiskWatchers;
 use crate::core::{DeviceCommand, DeviceResponse, PowerState};
 use crate::device::Device;
 use crate::failure::{Failure, FailureKind};
-use crate::fencer::Settings;
+use crate::fencer::FencerSettings;
 use crate::members::{Member, Members, Watchdog};
 use crate::reliability::is_flag_set;
 use crate::request::AgentAction;
 use crate::verdict::{ResetEvidence, ResetProof};
 use crate::{agents, parameter};
 
-pub const AGENT_PATH: &str = "fence_tierce_sbd";
-/// Starts the agent's last line after a proof. The evidence and the watchdog timeout in
-/// milliseconds follow.
+pub const SBD_AGENT_NAME: &str = "fence_tierce_sbd";
+/// After a successful fencing, the agent's last output line has this prefix, followed by the kind
+/// of evidence and the watchdog timeout in milliseconds.
 const PROOF_LINE_PREFIX: &str = "Ended:";
 
-/// How long a fencing waits for watchers that have just started.
+/// How long a fencing waits for `DiskWatchers` to verify at least one disk. They may have only just
+/// started.
 const WATCHER_STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A condition that prevents an SBD device from proving that a node has reset.
@@ -45,13 +46,16 @@ const WATCHER_STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
 pub enum SbdObstacle {
     #[error("the node runs no SBD")]
     NoSbd,
-    /// The device is diskless, and the node is not.
+    /// The fence device has no disks, but the node does. Such a node survives a loss of quorum, so
+    /// waiting proves nothing.
     #[error("the node lives on while it can read its disks, and the device has none")]
     NeedsDisks,
-    /// The watchdog might not fire.
+    /// A software or virtual watchdog pauses together with its machine, so it might not fire in
+    /// time.
     #[error("the node has a software watchdog or is a virtual machine")]
     UntrustedWatchdog,
-    /// The device has other disks than the node, or one of the two nodes has lost them.
+    /// The fence device lists different disks than the target node uses, or either the target or
+    /// the local node has lost access to them.
     #[error("the node's writes do not show on enough disks of the device")]
     WritesNotVisible,
 }
@@ -114,7 +118,7 @@ pub(crate) fn parse_reset_proof(stdout: &str) -> Option<ResetProof> {
 
 /// How long a proof takes for a node with this watchdog, if the node does not answer.
 pub fn silent_proof_delay(watchdog: Watchdog) -> Duration {
-    SbdTimeouts { watchdog: watchdog.timeout, grace: watchdog.grace }.silent_wait()
+    SbdTimeouts { watchdog: watchdog.timeout, grace: watchdog.grace }.wait_for_silent_victim()
 }
 
 fn failed_response(kind: FailureKind, message: impl AsRef<str>) -> DeviceResponse {
@@ -124,7 +128,7 @@ fn failed_response(kind: FailureKind, message: impl AsRef<str>) -> DeviceRespons
 /// Restarts the command whenever the ring's view of the node changes, because the proof depends on
 /// that view.
 pub(crate) async fn execute_command(
-    settings: &Settings,
+    settings: &FencerSettings,
     command: &DeviceCommand,
     stop: impl Future<Output = ()>,
 ) -> DeviceResponse {
@@ -167,8 +171,8 @@ pub(crate) async fn execute_command(
             }
         };
         let response = match SbdObstacle::detect(&command.device, &member) {
-            // `WritesNotVisible` is left to the agent, which knows more about the disks. The node
-            // may still acknowledge a pill.
+            // Do not give up on `WritesNotVisible`: the node may still acknowledge a poison pill,
+            // so let the agent try.
             Some(obstacle) if obstacle != SbdObstacle::WritesNotVisible => {
                 let message = format!("{obstacle}; {}", obstacle.remedy(command.device.name()));
                 return failed_response(FailureKind::Unproven, message);
@@ -189,9 +193,10 @@ pub(crate) async fn execute_command(
     }
 }
 
-/// Returns the disks on which the node's silence proves nothing. If the two nodes never shared a
-/// ring, the local node's writes are used instead. Empty outside a ring, where no watchers run.
-fn unverified_disks(settings: &Settings, node: &str, disks: &[String]) -> Vec<String> {
+/// Returns the disks that may be stale copies, because `node` was not seen writing to them. If
+/// `node` never shared a ring with the local node, the local node's own writes verify a disk
+/// instead. Returns no disks while the local node is outside a ring, because no watchers run then.
+fn unverified_disks(settings: &FencerSettings, node: &str, disks: &[String]) -> Vec<String> {
     let (local, victim) = (settings.members.get(&settings.local_node), settings.members.get(node));
     let writes = if victim.join_count > 0 { &victim.written_disks } else { &local.written_disks };
     disks.iter().filter(|disk| local.is_in_ring && !writes.contains(*disk)).cloned().collect()

@@ -6,7 +6,7 @@ use tierce_tests::wait::{Wait, wait_for_async};
 
 use crate::io::IoMode;
 use crate::members::{BootInfo, Members, Watchdog};
-use crate::{Action, AgentDirs, Device, Fencer, Outcome, Proof, Request, Settings, Verdict};
+use crate::{Action, AgentDirs, Device, Fencer, FencerSettings, Outcome, Proof, Request, Verdict};
 
 const HARDWARE_WATCHDOG: Watchdog = Watchdog {
     timeout: Duration::from_millis(300),
@@ -18,16 +18,17 @@ const HARDWARE_WATCHDOG: Watchdog = Watchdog {
 async fn reboot_node(members: &Members, parameters: &[(&str, &str)], timeout: Duration) -> Outcome {
     let dir = tempfile::tempdir().unwrap();
     let metadata = "<resource-agent><actions><action name='reboot'/></actions></resource-agent>";
-    let program = dir.path().join(super::AGENT_PATH);
+    let program = dir.path().join(super::SBD_AGENT_NAME);
     let write = r#"printf '#!/bin/sh\necho "%s"' "$1" >"$0"; chmod +x "$0""#;
-    // A child process writes the script, because a file that this process holds open for writing
-    // cannot be executed.
+    // A child process writes the script. If this process did, a concurrent fork could inherit the
+    // open file, and running the script would fail with `ETXTBSY`.
     let mut shell = std::process::Command::new("sh");
     assert!(shell.args(["-c", write]).arg(&program).arg(metadata).status().unwrap().success());
     let dirs = AgentDirs { fence_agents: dir.path().to_owned(), ..AgentDirs::default() };
     let (io_mode, members) = (IoMode::default(), members.clone());
-    let settings = Settings { local_node: "n1".to_owned(), agent_dirs: dirs, io_mode, members };
-    let device = Device::new("sbd", super::AGENT_PATH, parameters.iter().copied()).unwrap();
+    let settings =
+        FencerSettings { local_node: "n1".to_owned(), agent_dirs: dirs, io_mode, members };
+    let device = Device::new("sbd", super::SBD_AGENT_NAME, parameters.iter().copied()).unwrap();
     let fencer = Fencer::new(settings, vec![device], Vec::new()).unwrap();
     fencer.fence(Request::new("n2", Action::Reboot, "a test", timeout)).await
 }
@@ -102,7 +103,7 @@ async fn rejoin_during_wait_yields_no_proof() {
         })
         .await;
         members.update("n2", |member| {
-            (member.join_count, member.lost_since) = (1, Some(Instant::now()))
+            (member.join_count, member.lost_since) = (1, Some(Instant::now()));
         });
     };
     let (outcome, ()) = tokio::join!(reboot_node(&members, &[], FENCE_TIMEOUT), ring);

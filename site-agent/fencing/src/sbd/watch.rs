@@ -17,12 +17,13 @@ use tokio::process::Command;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{AGENT_PATH, configured_disks, silent_proof_delay};
+use super::{SBD_AGENT_NAME, configured_disks, silent_proof_delay};
 use crate::device::Device;
-use crate::fencer::Settings;
+use crate::fencer::FencerSettings;
 use crate::members::{Member, Members};
 
-/// A receiver writes twice per interval.
+/// Twice the interval of the SBD heartbeat, so that a running node's slot changes between any two
+/// reads.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 const AGENT_RESTART_DELAY: Duration = Duration::from_secs(2);
 
@@ -32,7 +33,7 @@ pub struct DiskWatchers(BTreeMap<String, JoinSet<()>>);
 
 impl DiskWatchers {
     /// Watches the disks of these devices, and no others. Needs a tokio runtime.
-    pub fn set_devices(&mut self, settings: &Settings, devices: &[Device]) {
+    pub fn set_devices(&mut self, settings: &FencerSettings, devices: &[Device]) {
         let wanted: BTreeSet<_> =
             devices.iter().filter(|d| d.is_sbd()).flat_map(configured_disks).collect();
         self.0.retain(|disk, _| wanted.contains(disk));
@@ -48,7 +49,9 @@ impl DiskWatchers {
                     members: settings.members.clone(),
                     last_write_by_node: [].into(),
                 };
-                JoinSet::from_iter([watcher.run(settings.agent_dirs.fence_agents.join(AGENT_PATH))])
+                JoinSet::from_iter([
+                    watcher.run(settings.agent_dirs.fence_agents.join(SBD_AGENT_NAME))
+                ])
             });
         }
     }
@@ -87,7 +90,8 @@ impl DiskWatcher {
         Ok(())
     }
 
-    /// `writers` is one line of `print_writers_loop`.
+    /// `writers` holds the tab-separated names of the nodes that are writing to the disk, as
+    /// `print_writers_loop` prints them.
     fn record_writers(&mut self, now: Instant, writers: &str) {
         for (node, member) in self.members.snapshot() {
             if writers.split('\t').any(|writer| writer.eq_ignore_ascii_case(&node)) {
@@ -106,8 +110,9 @@ impl DiskWatcher {
     }
 }
 
-/// A node whose guard has died stays in the ring only until its watchdog fires. A member that is
-/// silent for longer is therefore not using this disk.
+/// True if the member is still in the ring although it has not written to the disk for longer than
+/// its watchdog allows. Had its guard died, the watchdog would have reset it by now, so the member
+/// cannot be using this disk.
 fn has_outlived_watchdog(member: &Member, silence: Duration) -> bool {
     member.is_in_ring
         && member
@@ -127,13 +132,14 @@ pub(super) fn print_writers_loop(path: &Path) {
         let (mut current, mut writers) = (BTreeMap::new(), Vec::new());
         for (index, slot) in slots.filter_map(|(index, slot)| Some((index, slot?))) {
             let changed = previous.get(&index).filter(|(old, _)| *old != slot);
-            // The switch to a copy is one change. A writer makes two in a row.
+            // Require a change in two consecutive reads. A single change could also mean that the
+            // path now leads to a copy of the disk.
             if changed.is_some_and(|(_, changed_before)| *changed_before) {
                 writers.push(slot.name.to_string());
             }
             current.insert(index, (slot, changed.is_some()));
         }
-        // A new node takes the first free slot.
+        // Read one slot beyond the last used one, because that is where a new node will appear.
         sectors = sectors_through_mailbox(current.keys().next_back().map(|last| last + 1))
             .min(TOTAL_SECTORS);
         previous = current;

@@ -1,4 +1,5 @@
-//! A node whose power a real BMC controls, and fencers for it.
+//! Test fixtures: a machine whose power is controlled by OpenIPMI's BMC simulator, and fencers for
+//! it.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
@@ -6,7 +7,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tierce_fencing::{Device, Fencer, IoMode, Level, Settings, Target};
+use tierce_fencing::{Device, Fencer, FencerSettings, FencingLevel, IoMode, LevelTarget};
 use tierce_rig::bmc::{Bmc, CREDENTIALS};
 pub use tierce_rig::has_root_and_programs;
 use tierce_rig::net::Namespace;
@@ -19,7 +20,8 @@ pub fn may_run_ipmi() -> bool {
     has_root_and_programs(&["/usr/bin/ipmi_sim", "/usr/bin/ipmitool", "/usr/sbin/fence_ipmilan"])
 }
 
-/// Each test gets its own network namespace, isolated from the host.
+/// Creates a new network namespace, so that parallel tests can each run a BMC on the same address
+/// and port.
 pub fn management_network() -> Arc<Namespace> {
     Arc::new(Namespace::new().unwrap())
 }
@@ -74,27 +76,33 @@ impl BmcNode {
     }
 }
 
-/// The workload ignores SIGTERM and detaches a child, so a graceful stop would not end it.
+/// The workload ignores SIGTERM and detaches a child, so that only a real power-off ends all of its
+/// processes.
 fn start_workload(machine: &Machine) {
     let mut workload = Command::new("sh");
     workload.args(["-c", "trap '' TERM HUP; setsid sleep 600 & while :; do sleep 0.05; done"]);
     let workload = machine.start_process("work", workload, Path::new("/dev/null")).unwrap();
-    // Powering the machine off ends the workload.
+    // Leak the handle: the workload must run until the machine is powered off.
     std::mem::forget(workload);
 }
 
-pub fn live_fencer(devices: Vec<Device>, levels: Vec<Level>) -> Fencer {
+pub fn live_fencer(devices: Vec<Device>, levels: Vec<FencingLevel>) -> Fencer {
     fencer_with_io_mode(IoMode::Live, devices, levels)
 }
 
-pub fn fencer_with_io_mode(io_mode: IoMode, devices: Vec<Device>, levels: Vec<Level>) -> Fencer {
-    let settings = Settings { local_node: "here".to_owned(), io_mode, ..Settings::default() };
+pub fn fencer_with_io_mode(
+    io_mode: IoMode,
+    devices: Vec<Device>,
+    levels: Vec<FencingLevel>,
+) -> Fencer {
+    let settings =
+        FencerSettings { local_node: "here".to_owned(), io_mode, ..FencerSettings::default() };
     Fencer::new(settings, devices, levels).unwrap()
 }
 
-pub fn node_level(node: &str, index: u8, devices: &[&str]) -> Level {
+pub fn node_level(node: &str, index: u8, devices: &[&str]) -> FencingLevel {
     let devices = devices.iter().map(|d| (*d).to_owned()).collect();
-    Level { target: Target::Node(node.to_owned()), index, devices }
+    FencingLevel { target: LevelTarget::Node(node.to_owned()), index, devices }
 }
 
 pub async fn timed<T>(future: impl Future<Output = T>) -> (Duration, T) {

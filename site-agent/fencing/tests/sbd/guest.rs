@@ -1,4 +1,5 @@
-//! SBD in guests, where a reset is real: our guard with a hardware watchdog, and Debian's `sbd`.
+//! Tests SBD in virtual machines, which really get reset. The victim runs either `tierce-guard` or
+//! Debian's `sbd`, with an emulated hardware watchdog.
 
 use std::time::Duration;
 
@@ -11,8 +12,8 @@ use super::{DEBIAN_SBD_PATH, SbdFixture, WAIT_TIMEOUT, guard_program, run_shell,
 
 const FENCE_ARGS: &str = "--plug=n1 --assume_watchdog=1 --power_timeout=60";
 
-fn may_run() -> bool {
-    super::may_run() && tierce_rig::guest::may_run()
+fn has_guest_prerequisites() -> bool {
+    super::has_sbd_prerequisites() && tierce_rig::guest::can_run_guests()
 }
 
 fn boot_guest(disks: &SbdFixture, image: Image) -> Guest {
@@ -30,7 +31,7 @@ fn boot_with_guard() -> (SbdFixture, Guest, String) {
     (disks, guest, guard)
 }
 
-/// The disk is formatted by Tierce, not by sbd.
+/// Tierce formats the disk, so this also checks that Debian's `sbd` accepts Tierce's header.
 fn boot_with_debian_sbd() -> (SbdFixture, Guest) {
     let disks = SbdFixture::new(&[512], 5);
     let guest = boot_guest(
@@ -77,7 +78,7 @@ fn assert_fenced(
 
 #[test]
 fn pill_resets_machine_before_proof() {
-    if !may_run() {
+    if !has_guest_prerequisites() {
         return;
     }
     let (disks, guest, _) = boot_with_guard();
@@ -94,7 +95,7 @@ fn pill_resets_machine_before_proof() {
 #[test]
 #[ignore = "by hand: tests/run guests"]
 fn watchdog_resets_silent_machine_before_proof() {
-    if !may_run() {
+    if !has_guest_prerequisites() {
         return;
     }
     for fault in ["kill -STOP GUARD", "kill -KILL GUARD", tierce_rig::guest::HANG_KERNEL_COMMAND] {
@@ -108,7 +109,7 @@ fn watchdog_resets_silent_machine_before_proof() {
 #[test]
 #[ignore = "by hand: tests/run guests"]
 fn hung_disk_resets_machine() {
-    if !may_run() {
+    if !has_guest_prerequisites() {
         return;
     }
     // Freezing a file system blocks every write to a loop device whose image is stored on it.
@@ -134,7 +135,7 @@ fn hung_disk_resets_machine() {
 #[test]
 #[ignore = "by hand: tests/run guests"]
 fn guard_executes_messages_from_debian_sbd() {
-    if !may_run() {
+    if !has_guest_prerequisites() {
         return;
     }
     for (message, expected_end) in
@@ -154,7 +155,7 @@ fn guard_executes_messages_from_debian_sbd() {
 #[test]
 #[ignore = "by hand: tests/run guests"]
 fn debian_sbd_executes_messages_from_native_agent() {
-    if !may_run() {
+    if !has_guest_prerequisites() {
         return;
     }
     for (extra_args, expected_end) in [
@@ -186,7 +187,7 @@ fn debian_sbd_executes_messages_from_native_agent() {
 #[test]
 #[ignore = "by hand: tests/run guests"]
 fn debian_sbd_sender_takes_over_ten_seconds() {
-    if !may_run() {
+    if !has_guest_prerequisites() {
         return;
     }
     let (disks, guest) = boot_with_debian_sbd();

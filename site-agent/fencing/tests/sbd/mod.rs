@@ -1,6 +1,7 @@
-//! SBD on real block devices: our guard, our agent, and Debian's `sbd`.
+//! Tests `tierce-guard`, `fence_tierce_sbd` and Debian's `sbd` together on loop devices.
 //!
-//! The guards here only record their last resort. `guest.rs` has those that reset a machine.
+//! The guards here write a line to a file instead of resetting the machine. `guest.rs` tests real
+//! resets in virtual machines.
 
 mod guest;
 
@@ -11,17 +12,17 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
-use tierce_fencing::{Action, AgentDirs, Device, Fencer, Proof, Request, Settings, Verdict};
+use tierce_fencing::{Action, AgentDirs, Device, Fencer, FencerSettings, Proof, Request, Verdict};
 use tierce_rig::{Programs, SharedDisk, poll_until};
 use tierce_sbd::core::format::{SlotName, WatchdogState};
 use tierce_sbd::{Disk, admin};
 use tierce_tests::wait::Wait;
 
 const DEBIAN_SBD_PATH: &str = "/usr/sbin/sbd";
-const AGENT_PATH: &str = env!("CARGO_BIN_EXE_fence_tierce_sbd");
+const SBD_AGENT_NAME: &str = env!("CARGO_BIN_EXE_fence_tierce_sbd");
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-fn may_run() -> bool {
+fn has_sbd_prerequisites() -> bool {
     tierce_rig::has_root_and_programs(&[DEBIAN_SBD_PATH, "/sbin/losetup"])
 }
 
@@ -130,7 +131,7 @@ impl SbdFixture {
 
     /// Returns stdout on success, and stderr on failure.
     fn run_agent(&self, args: &str) -> Result<String, String> {
-        let mut agent = Command::new(AGENT_PATH);
+        let mut agent = Command::new(SBD_AGENT_NAME);
         let out = agent
             .arg(format!("--devices={}", self.devices_parameter()))
             .args(args.split(' '))
@@ -139,7 +140,8 @@ impl SbdFixture {
         if out.status.success() { Ok(text(out.stdout)) } else { Err(text(out.stderr)) }
     }
 
-    /// Runs in the background, because sbd waits for `msgwait` after sending.
+    /// Sends `message` with Debian's `sbd`. The process runs in the background, because it waits
+    /// for `msgwait` after sending.
     fn spawn_sbd_message(&self, node: &str, message: &str) -> KillOnDrop {
         let mut sbd = Command::new(DEBIAN_SBD_PATH);
         sbd.args(["-d", &self.disk_path(0), "message", node, message]);
@@ -149,7 +151,7 @@ impl SbdFixture {
 
 #[test]
 fn guard_handles_disk_and_messages_of_debian_sbd() {
-    if !may_run() {
+    if !has_sbd_prerequisites() {
         return;
     }
     let disks = SbdFixture::new(&[512], 3);
@@ -160,7 +162,8 @@ fn guard_handles_disk_and_messages_of_debian_sbd() {
     sbd("-1 3 -4 6 -2 1 create");
     sbd("allocate other");
     let messages = ["reset", "off", "crashdump", "exit"];
-    // All guards race for the same free slot.
+    // Start one guard per message, named after it. They start together, so they also race for the
+    // first free slot.
     let mut guards = messages.map(|message| disks.spawn_guard(message));
     for message in messages {
         disks.wait_until_armed(message);
@@ -186,15 +189,15 @@ fn guard_handles_disk_and_messages_of_debian_sbd() {
 
 #[tokio::test]
 async fn fencer_proves_reset_after_watchdog_timeout() {
-    if !may_run() {
+    if !has_sbd_prerequisites() {
         return;
     }
     let disks = SbdFixture::new(&[512, 4096, 512], 3);
     let guard = disks.spawn_armed_guard("n2");
-    let fence = Path::new(AGENT_PATH).parent().unwrap().to_owned();
-    let settings = Settings {
+    let fence = Path::new(SBD_AGENT_NAME).parent().unwrap().to_owned();
+    let settings = FencerSettings {
         agent_dirs: AgentDirs { fence_agents: fence, ..AgentDirs::default() },
-        ..Settings::default()
+        ..FencerSettings::default()
     };
     let request = async |assume: &str, action| {
         let list = disks.devices_parameter();
@@ -207,7 +210,7 @@ async fn fencer_proves_reset_after_watchdog_timeout() {
     assert!(format!("{refused:?}").contains("software watchdog"), "{refused:?}");
     assert!(matches!(request("1", Action::Status).await.verdict, Verdict::Alive(_)));
     assert_eq!(disks.recorded_last_resort("n2"), None, "no pill is sent that cannot give a proof");
-    // One disk of three may fail.
+    // Destroy the header of one disk. Fencing must still work with the other two.
     run_shell(&format!("dd if=/dev/zero of={} bs=512 count=1 oflag=direct", disks.disk_path(2)));
     let machine = async {
         Wait::new("the reset", Duration::from_mins(5))
@@ -225,7 +228,7 @@ async fn fencer_proves_reset_after_watchdog_timeout() {
 
 #[test]
 fn stopped_or_surviving_receiver_yields_no_proof() {
-    if !may_run() {
+    if !has_sbd_prerequisites() {
         return;
     }
     let disks = SbdFixture::new(&[512], 3);
@@ -240,7 +243,8 @@ fn stopped_or_surviving_receiver_yields_no_proof() {
     assert!(fence("-o reboot").unwrap_err().contains("receiver is stopped"));
     assert_eq!(disks.read_slot("n2"), Some((WatchdogState::Stopped, false)));
 
-    // The guard acknowledges the pill, but no watchdog ends it.
+    // This guard acknowledges the pill but only records the power-off. Its heartbeat continues, so
+    // there must be no proof.
     let mut guard = disks.spawn_armed_guard("n2");
     assert!(fence("-o off --power_timeout=6").unwrap_err().contains("may still be running"));
     assert_eq!(disks.recorded_last_resort("n2").as_deref(), Some("off"));
@@ -259,12 +263,13 @@ fn stopped_or_surviving_receiver_yields_no_proof() {
 
 #[test]
 fn unwritable_pill_yields_no_proof() {
-    if !may_run() {
+    if !has_sbd_prerequisites() {
         return;
     }
     for (count, broken) in [(1, 1), (3, 2)] {
         let disks = SbdFixture::new(&vec![512; count], 3);
-        // A frozen receiver gives a proof after 4.4 s, if the pill lies in its mailbox.
+        // Freeze the guard. If the pill could be written, the guard's silence would give a proof
+        // after 4.4 s, within the 6 s timeout below.
         let guard = disks.spawn_armed_guard("n2");
         std::thread::sleep(Duration::from_millis(500));
         guard.signal(Signal::SIGSTOP);
@@ -287,7 +292,7 @@ fn unwritable_pill_yields_no_proof() {
 /// healthy, and only the write to its empty mailbox fails.
 #[test]
 fn full_disk_yields_no_proof() {
-    if !may_run() {
+    if !has_sbd_prerequisites() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -309,7 +314,7 @@ fn full_disk_yields_no_proof() {
 
 #[test]
 fn senders_rewrite_pill_erased_by_test_message() {
-    if !may_run() {
+    if !has_sbd_prerequisites() {
         return;
     }
     let disks = SbdFixture::new(&[512], 3);
@@ -333,7 +338,7 @@ fn senders_rewrite_pill_erased_by_test_message() {
 
 #[test]
 fn wiped_disk_resets_node_and_is_not_rewritten() {
-    if !may_run() {
+    if !has_sbd_prerequisites() {
         return;
     }
     let disks = SbdFixture::new(&[512], 3);

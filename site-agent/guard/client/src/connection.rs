@@ -72,7 +72,9 @@ impl GuardLink {
                 }
             }
             Err(reason) => match self.spawn_guard() {
-                // A guard that exits at once must not be started in a tight loop for ever.
+                // Connect soon to the guard that was just started. Once the backoff is at its
+                // maximum, report the guard as lost instead, so that one that keeps exiting is not
+                // restarted in a tight loop.
                 Ok(true) if self.reconnect_backoff < MAX_RECONNECT_BACKOFF => {
                     self.next_connect_at = now.saturating_add(MIN_RECONNECT_BACKOFF);
                 }
@@ -131,7 +133,7 @@ impl GuardLink {
         }
     }
 
-    /// Asks the guard to end, if this client or an earlier one has started it. The guard refuses
+    /// Sends SIGTERM to the guard, unless a service manager runs it. The guard refuses to exit
     /// while it watches a ticket.
     pub fn shut_down_guard(&mut self) {
         let peer_pid = self.connection.take().and_then(|connection| {

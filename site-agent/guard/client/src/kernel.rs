@@ -15,12 +15,13 @@ struct PublishedLease {
     publisher: LeasePublisher,
     /// Suppresses repeated log messages while publishing keeps failing.
     is_failing: bool,
-    /// An unchanged lease is not published again within `REPUBLISH_INTERVAL`.
+    /// The lease and the time of the last publish attempt. The same lease is not written again
+    /// within `REPUBLISH_INTERVAL`.
     last_attempt: Option<(Lease, BootTime)>,
 }
 
-/// The published leases of an agent or a node. No method waits, and nothing is published without
-/// root.
+/// Publishes the ticket leases of one agent or node to the kernel's packet filter and to tmpfs. No
+/// method blocks. Without root, nothing is published.
 #[derive(Debug)]
 pub struct KernelLeases {
     registry: Registry,
@@ -64,7 +65,8 @@ impl KernelLeases {
         }
     }
 
-    /// Ends the ticket's lease now, also one that an earlier process has published.
+    /// Ends the ticket's published lease now, even if an earlier process published it. Also removes
+    /// the ticket's guard registration.
     pub fn expire(&mut self, ticket: &str) {
         GuardRegistration::remove(self.directory(ticket));
         let now = Duration::from_nanos(boottime_now().0);
@@ -83,7 +85,8 @@ impl KernelLeases {
 }
 
 impl GuardLink {
-    /// Lets a new guard take the ticket over, even if this process is dead or frozen by then.
+    /// Saves the ticket's registration on tmpfs, so that a restarted guard can take the ticket over
+    /// even if this process is dead or frozen by then.
     pub(crate) fn save_registration(&self, ticket: Ticket, watch: &TicketWatch) {
         let Some(directory) = watch.directory.filter(|_| self.is_enabled()) else { return };
         let registration = GuardRegistration {

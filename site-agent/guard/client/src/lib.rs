@@ -4,12 +4,13 @@
 //! calls `GuardLink::receive_replies` when [`GuardLink::readable`] returns, and [`GuardLink::tick`]
 //! at [`GuardLink::poll_deadline`]. All instants are on `CLOCK_BOOTTIME`.
 //!
-//! A guard may forget tickets when it restarts, but not when its client restarts. So the link
-//! resends each ticket after each connect: first the stop command, then the lease. The owner starts
-//! nothing under a ticket until the guard has acknowledged it.
+//! A restarted guard may not know all tickets. So after each connect, the link sends every ticket
+//! again: first the stop command, then the lease. The owner must start nothing under a ticket until
+//! the guard has acknowledged it.
 //!
 //! A ticket follows the site's lease or has a deadline of its own. One packet renews all tickets
-//! that follow the site's lease and have the site's stop budget. The others need a packet each.
+//! that follow the site's lease and have the site's stop budget. The others need a packet each. A
+//! *pinned* ticket is excluded from the site's renewals.
 //!
 //! This is a separate crate so that the guard depends on no runtime and no logger.
 
@@ -45,7 +46,7 @@ use limits::{
 pub use mode::GuardMode;
 
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct GuardLinkSettings {
     pub socket: PathBuf,
     pub last_resort: GuardMode,
     /// The guard's program and leading arguments. `None` if a service manager runs the guard.
@@ -54,11 +55,12 @@ pub struct Settings {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GuardTiming {
-    /// W: the guard takes its last resort this long before a deadline.
+    /// The guard takes its last resort this long before a lease deadline (W in docs/protocol.md).
     pub last_resort_margin: Duration,
     /// The time between the end of a ticket's stop budget and its deadline.
     pub stop_margin: Duration,
-    /// The site's stop budget. One packet renews all tickets that use it.
+    /// The site's default for how long services may take to stop. Tickets with another budget must
+    /// be renewed one by one.
     pub stop_budget: Duration,
     /// A guard that does not respond for this long counts as lost.
     pub response_timeout: Duration,
@@ -102,7 +104,7 @@ pub enum GuardLinkEvent {
         ticket: Ticket,
         description: &'static str,
     },
-    /// Carries the reason. Reported once per outage.
+    /// The guard is unreachable or unresponsive, for the given reason. Reported once per outage.
     GuardLost(String),
     GuardRestored,
 }
@@ -114,8 +116,8 @@ struct WatchedTicket {
     is_pinned: bool,
     has_sent_stop_command: bool,
     arm_state: ArmState,
-    /// An earlier client armed the ticket and the link has pinned it since, so `ArmAll` does not
-    /// renew it.
+    /// A previous client process armed this ticket in the same term. The link pins such tickets on
+    /// connecting, so the guard's `RenewAll` skips it and it needs its own `Arm` at each renewal.
     needs_separate_renewal: bool,
     retry_at: Option<BootTime>,
     refusal_count: u32,
@@ -127,8 +129,9 @@ impl WatchedTicket {
         self.arm_state == ArmState::Armed
     }
 
-    /// True if the ticket's own lease ran out although the owner was renewing it. The guard may
-    /// have stopped the ticket since, and rearming it would trigger the last resort needlessly.
+    /// True if an unpinned ticket with its own deadline is past the time to stop. It must not be
+    /// armed again with that lease, because the guard may have stopped it already and would take
+    /// the last resort needlessly.
     fn has_lease_expired(&self, timing: &GuardTiming, now: BootTime) -> bool {
         let ticket_deadline = self.watch.deadline.filter(|_| !self.is_pinned);
         ticket_deadline.is_some_and(|deadline| {
@@ -152,11 +155,11 @@ enum QueuedRequest {
     SetStopCommand(Ticket),
     Arm(Ticket),
     Pin(Ticket),
-    /// Pins a ticket that an earlier client has armed.
+    /// Excludes a ticket that a previous client process has armed from the site's renewals.
     PinInherited(Ticket),
     SetProcessGroups(Ticket),
     Disarm(Ticket, Term),
-    ArmAll,
+    RenewAll,
     ReportRing(SbdRingReport),
     Status,
 }
@@ -172,7 +175,7 @@ impl QueuedRequest {
             Self::PinInherited(_) => "keep",
             Self::SetProcessGroups(_) => "set-process-groups",
             Self::Disarm(..) => "disarm",
-            Self::ArmAll => "arm-all",
+            Self::RenewAll => "arm-all",
             Self::ReportRing(_) => "set-membership",
             Self::Status => "status",
         }
@@ -187,13 +190,13 @@ enum SentRequest {
 
 /// The link to the guard of this machine.
 pub struct GuardLink {
-    settings: Settings,
+    settings: GuardLinkSettings,
     timing: GuardTiming,
     child: Option<Child>,
     connection: Option<Connection>,
     send_queue: VecDeque<QueuedRequest>,
     tickets: BTreeMap<Ticket, WatchedTicket>,
-    /// The terms under which an earlier client has armed tickets.
+    /// The tickets that the guard was already watching when this link connected, with their terms.
     inherited_terms: BTreeMap<Ticket, Term>,
     site_deadline: Option<BootTime>,
     next_connect_at: BootTime,
@@ -201,13 +204,13 @@ pub struct GuardLink {
     loss_reason: Option<String>,
     events: VecDeque<GuardLinkEvent>,
     status: Option<Status>,
-    /// The guard accepted the last ring report, and that report was not `Left`.
+    /// True if the guard accepted the last SBD ring report, and that report was not `Left`.
     is_ring_member: bool,
 }
 
 impl GuardLink {
     /// Does not connect until the first [`Self::tick`].
-    pub fn new(settings: Settings, timing: GuardTiming) -> Self {
+    pub fn new(settings: GuardLinkSettings, timing: GuardTiming) -> Self {
         Self {
             settings,
             timing,
@@ -308,11 +311,16 @@ impl GuardLink {
         }
         let watched_term = self.tickets.remove(&id).map(|state| state.watch.term);
         self.send_queue.retain(|queued| {
-            !matches!(queued, QueuedRequest::SetStopCommand(t) | QueuedRequest::Arm(t) | QueuedRequest::Pin(t)
-            | QueuedRequest::SetProcessGroups(t) if *t == id)
+            !matches!(
+                queued,
+                QueuedRequest::SetStopCommand(t)
+                    | QueuedRequest::Arm(t)
+                    | QueuedRequest::Pin(t)
+                    | QueuedRequest::SetProcessGroups(t) if *t == id
+            )
         });
-        // A ticket that only an earlier client has armed stays armed. An action of that client may
-        // still run, and only the guard's own stop ends it.
+        // Do not disarm a ticket that only a previous client process has armed. A resource action
+        // of that process may still be running, and only the guard's stop command would end it.
         if let Some(watched_term) = watched_term {
             let inherited_term = self.inherited_terms.remove(&id).unwrap_or_default();
             self.send_queue
@@ -327,7 +335,7 @@ impl GuardLink {
         if self.tickets.is_empty() {
             return;
         }
-        self.send_queue.retain(|queued| *queued != QueuedRequest::ArmAll);
+        self.send_queue.retain(|queued| *queued != QueuedRequest::RenewAll);
         let behind_pins = self
             .send_queue
             .iter()
@@ -335,7 +343,7 @@ impl GuardLink {
                 matches!(queued, QueuedRequest::Pin(_) | QueuedRequest::PinInherited(_))
             })
             .count();
-        self.send_queue.insert(behind_pins, QueuedRequest::ArmAll);
+        self.send_queue.insert(behind_pins, QueuedRequest::RenewAll);
         let separate: Vec<Ticket> = self
             .tickets
             .iter()
@@ -366,7 +374,8 @@ impl GuardLink {
         self.renew_ticket(id, deadline);
     }
 
-    /// Moves a ticket's own deadline. The guard never shortens a lease.
+    /// Sets the ticket's own deadline and sends it to the guard. An earlier deadline has no effect
+    /// there, because the guard never shortens a lease.
     pub fn renew_ticket(&mut self, id: Ticket, deadline: BootTime) {
         let Some(watched) = self.tickets.get_mut(&id) else { return };
         watched.watch.deadline = Some(deadline);
@@ -552,8 +561,9 @@ impl GuardLink {
                         "the guard did not arm"
                     );
                 }
-                // After `BadTimes`, wait for the next lease. Other refusals are retried on a timer,
-                // because the guard may be running its own stop.
+                // After `InvalidLease`, resending the same lease is pointless, so wait for the next
+                // renewal. Other refusals are retried on a timer, because they may end when the
+                // guard's own stop finishes.
                 if let Some(watched) = self.tickets.get_mut(&id) {
                     watched.arm_state = ArmState::Refused(code);
                     watched.retry_at =
@@ -591,7 +601,8 @@ impl GuardLink {
     /// Sends every ticket again, because the guard may have restarted.
     fn resend_tickets(&mut self, now: BootTime) {
         self.handle_guard_available(now);
-        // A new guard refuses to arm a ticket before it has the stop command.
+        // Drop queued `Arm` requests, and queue them again behind the stop commands, because a new
+        // guard refuses to arm a ticket that has no stop command.
         self.send_queue.retain(|request| !matches!(request, QueuedRequest::Arm(_)));
         let ids: Vec<Ticket> = self.tickets.keys().copied().collect();
         for id in ids {
@@ -626,8 +637,8 @@ impl GuardLink {
             else {
                 return;
             };
-            // A renewal would also extend the tickets of an earlier client. So nothing else is sent
-            // until the guard has listed them, and their pins are sent first.
+            // Send nothing else until the guard has listed its tickets. Those of a previous client
+            // process must be pinned first, or this client's renewals would extend them too.
             let may_send = connection.has_ticket_list
                 || matches!(self.send_queue.front(), Some(QueuedRequest::List(_)));
             if !may_send || connection.pending.len() >= MAX_PENDING_REQUESTS {
@@ -671,7 +682,7 @@ impl GuardLink {
             QueuedRequest::List(from) => client.request_ticket_list(Ticket(from))?,
             QueuedRequest::ReportRing(ring) => client.report_ring(ring)?,
             QueuedRequest::Status => client.request_status()?,
-            QueuedRequest::ArmAll => match self.site_deadline {
+            QueuedRequest::RenewAll => match self.site_deadline {
                 Some(deadline) => {
                     client.renew_all(timing.lease_until(deadline, self.timing.stop_budget))?
                 }
@@ -694,8 +705,8 @@ impl GuardLink {
                         let args: Vec<&[u8]> =
                             watched.watch.stop_command.iter().map(String::as_bytes).collect();
                         let seq = client.set_stop_command(ticket, &args)?;
-                        // This request succeeds whenever the previous one does, so its reply is
-                        // ignored.
+                        // The reply to `set_ticket_dir` is not tracked, because that request
+                        // succeeds whenever `set_stop_command` does.
                         client.set_ticket_dir(ticket, watched.watch.directory)?;
                         seq
                     }
@@ -708,7 +719,7 @@ impl GuardLink {
                     }
                     _ => {
                         let Some(deadline) = watched.watch.deadline.or(self.site_deadline) else {
-                            return Ok(None); // the first lease arms it
+                            return Ok(None); // no lease yet: the first renewal arms the ticket
                         };
                         let lease = timing.lease_until(deadline, watched.watch.stop_budget);
                         client.arm(&[ArmEntry { ticket, term, lease }])?

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-/// The backoff doubles with each attempt.
+/// The first delay between attempts to connect to the guard. It doubles with each attempt.
 pub const MIN_RECONNECT_BACKOFF: Duration = Duration::from_millis(10);
 pub const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(2);
 /// The lower bound for `GuardTiming::response_timeout`.
-pub const GUARD_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+pub const MIN_GUARD_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before a refused ticket is armed again.
 pub const REARM_DELAY: Duration = Duration::from_millis(100);
 /// The link reports a ticket as refused after this many refusals in a row.
 pub const REFUSAL_REPORT_THRESHOLD: u32 = 50;
-/// This many requests fit well into the buffer of the guard's socket.
+/// At most this many requests await a reply at once, so that they cannot fill the socket's buffer.
 pub const MAX_PENDING_REQUESTS: usize = 64;
 /// An unchanged lease is rewritten after this long, in case it was deleted.
 pub const REPUBLISH_INTERVAL: Duration = Duration::from_millis(250);

@@ -1,4 +1,5 @@
-//! The setting `last-resort`.
+//! The configuration setting `last-resort`, which selects the guard's last resort or turns the
+//! guard off.
 
 use std::fmt;
 use std::path::Path;
@@ -17,7 +18,8 @@ impl GuardMode {
     /// The guard kills the service's processes. This is the default.
     pub const KILL: Self = Self::On(LastResortSpec::Kill);
 
-    /// Also true for `record`, which stands in for a reset in tests.
+    /// True for `watchdog` and `sysrq`, and also for `record`, which stands in for a reset in
+    /// tests.
     pub fn resets_machine(&self) -> bool {
         *self != Self::Off && *self != Self::KILL
     }

@@ -19,7 +19,7 @@ fn open_guard(dir: &Path) -> Daemon {
 }
 
 fn new_link(dir: &Path) -> GuardLink {
-    let settings = Settings {
+    let settings = GuardLinkSettings {
         socket: dir.join("socket"),
         last_resort: crate::GuardMode::On(tierce_guard::LastResortSpec::Record(dir.join("record"))),
         program: None,

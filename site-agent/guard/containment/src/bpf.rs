@@ -7,7 +7,7 @@ use nix::Result;
 use nix::errno::Errno;
 
 #[derive(Clone, Copy)]
-enum Command {
+enum BpfCommand {
     MapCreate = 0,
     MapLookup = 1,
     MapUpdate = 2,
@@ -29,7 +29,8 @@ pub(crate) const F_CLONE: u32 = 1 << 9;
 const UPDATE_NOEXIST: u64 = 1;
 const PROG_TYPE_CGROUP_SKB: u32 = 8;
 const CGROUP_INET_EGRESS: u32 = 1;
-/// A packet must pass all programs of its cgroup and of the ancestors. None can override ours.
+/// With this attach flag, a packet must pass every program of its cgroup and of all ancestors, so
+/// no other program can override the egress rule.
 const F_ALLOW_MULTI: u32 = 2;
 const CGROUP_MAX_PROGS: usize = 64;
 const OBJECT_NAME_SIZE: usize = 16;
@@ -82,7 +83,7 @@ impl AttrBuffer {
 
     /// # Safety
     /// Each pointer among the fields must be valid for what `command` does with it.
-    unsafe fn syscall(&mut self, command: Command) -> Result<RawFd> {
+    unsafe fn syscall(&mut self, command: BpfCommand) -> Result<RawFd> {
         let (size, attr) = (self.bytes.len(), self.bytes.as_mut_ptr());
         // SAFETY: `attr` has `size` bytes, and the caller vouches for the pointers in them.
         let result = unsafe { libc::syscall(libc::SYS_bpf, command as libc::c_int, attr, size) };
@@ -91,7 +92,7 @@ impl AttrBuffer {
 
     /// # Safety
     /// As for [`Self::syscall`]. The command must return a descriptor.
-    unsafe fn syscall_for_fd(mut self, command: Command) -> Result<OwnedFd> {
+    unsafe fn syscall_for_fd(mut self, command: BpfCommand) -> Result<OwnedFd> {
         // SAFETY: the descriptor is new, so nobody else owns it.
         unsafe { self.syscall(command).map(|fd| OwnedFd::from_raw_fd(fd)) }
     }
@@ -102,21 +103,24 @@ impl AttrBuffer {
     /// As for [`Self::syscall`].
     unsafe fn query_object_info(mut self, object: &OwnedFd) -> Result<Self> {
         let request = Self::new().push_fd(object).push_u32s(&[self.bytes.len() as u32]);
-        // SAFETY: the kernel writes at most the given size.
-        unsafe { request.push_pointer(self.bytes.as_mut_ptr()).syscall(Command::ObjectGetInfo) }?;
+        // SAFETY: the kernel writes at most `self.bytes.len()` bytes to `self.bytes`. The caller
+        // vouches for the pointers in it.
+        unsafe {
+            request.push_pointer(self.bytes.as_mut_ptr()).syscall(BpfCommand::ObjectGetInfo)
+        }?;
         Ok(self)
     }
 }
 
 pub(crate) fn open_map(id: u32) -> Result<OwnedFd> {
-    // SAFETY: there is no pointer.
-    unsafe { AttrBuffer::new().push_u32s(&[id]).syscall_for_fd(Command::MapGetFdById) }
+    // SAFETY: the attributes contain no pointer, and the command returns a new descriptor.
+    unsafe { AttrBuffer::new().push_u32s(&[id]).syscall_for_fd(BpfCommand::MapGetFdById) }
 }
 
 /// Creates a socket-local storage map with one `u64` per socket.
 pub(crate) fn create_socket_storage(name: &str, flags: u32) -> Result<OwnedFd> {
-    // The kernel requires BTF for socket storage. Type 1 is the 32-bit key, type 2 the 64-bit
-    // value.
+    // The kernel requires type descriptions (BTF) for a socket storage map. This blob defines type
+    // 1 as the 32-bit key, and type 2 as the 64-bit value.
     const BTF_INFO_INT: u32 = 1 << 24;
     let header = AttrBuffer::new().push_bytes(&0xeb9f_u16.to_ne_bytes()).push_bytes(&[1, 0]);
     let header = header.push_u32s(&[24, 0, 32, 32, 1]);
@@ -125,13 +129,13 @@ pub(crate) fn create_socket_storage(name: &str, flags: u32) -> Result<OwnedFd> {
     let load =
         AttrBuffer::new().push_pointer(btf.bytes.as_ptr()).skip(8).push_u32s(&[btf.len as u32]);
     // SAFETY: the kernel reads `len` bytes of `btf`.
-    let types = unsafe { load.syscall_for_fd(Command::BtfLoad) }?;
+    let types = unsafe { load.syscall_for_fd(BpfCommand::BtfLoad) }?;
     let map = AttrBuffer::new()
         .push_u32s(&[MAP_TYPE_SK_STORAGE, 4, 8, 0, F_NO_PREALLOC | flags])
         .skip(8)
         .push_name(name);
-    // SAFETY: there is no pointer.
-    unsafe { map.skip(4).push_fd(&types).push_u32s(&[1, 2]).syscall_for_fd(Command::MapCreate) }
+    // SAFETY: the attributes contain no pointer, and the command returns a new descriptor.
+    unsafe { map.skip(4).push_fd(&types).push_u32s(&[1, 2]).syscall_for_fd(BpfCommand::MapCreate) }
 }
 
 /// Gives `socket` an entry in `storage`. Returns `false` if it has one already.
@@ -144,8 +148,8 @@ pub(crate) unsafe fn insert_socket(storage: &OwnedFd, socket: &OwnedFd) -> Resul
         .push_fd(storage)
         .push_pointer(&raw const key)
         .push_pointer(&raw const value);
-    // SAFETY: key and value have the sizes of such a map.
-    match unsafe { attr.push_bytes(&UPDATE_NOEXIST.to_ne_bytes()).syscall(Command::MapUpdate) } {
+    // SAFETY: `key` has 4 bytes and `value` has 8, as in every map from `create_socket_storage`.
+    match unsafe { attr.push_bytes(&UPDATE_NOEXIST.to_ne_bytes()).syscall(BpfCommand::MapUpdate) } {
         Err(Errno::EEXIST) => Ok(false),
         result => result.map(|_| true),
     }
@@ -166,13 +170,13 @@ impl<const N: usize> SharedVariables<N> {
     pub(crate) fn create(name: &str) -> Result<Self> {
         let map =
             AttrBuffer::new().push_u32s(&Self::MAP_LAYOUT).push_u32s(&[1]).skip(12).push_name(name);
-        // SAFETY: there is no pointer.
-        Self::from_fd(unsafe { map.syscall_for_fd(Command::MapCreate) }?, name)
+        // SAFETY: the attributes contain no pointer, and the command returns a new descriptor.
+        Self::from_fd(unsafe { map.syscall_for_fd(BpfCommand::MapCreate) }?, name)
     }
 
     /// Fails with `ENOENT` if the map has a different name or layout.
     pub(crate) fn from_fd(fd: OwnedFd, name: &str) -> Result<Self> {
-        // SAFETY: there is no pointer.
+        // SAFETY: the buffer is all zeros, so it holds no pointer for the kernel to follow.
         let info = unsafe { AttrBuffer::new().query_object_info(&fd) }?;
         if [0, 8, 12].map(|offset| info.u32_at(offset)) != Self::MAP_LAYOUT
             || !info.has_name_at(24, name)
@@ -183,14 +187,14 @@ impl<const N: usize> SharedVariables<N> {
     }
 
     pub(crate) fn get(&self) -> Result<[u64; N]> {
-        self.lookup_or_update(Command::MapLookup, [0; N])
+        self.lookup_or_update(BpfCommand::MapLookup, [0; N])
     }
 
     pub(crate) fn set(&self, values: [u64; N]) -> Result<()> {
-        self.lookup_or_update(Command::MapUpdate, values).map(drop)
+        self.lookup_or_update(BpfCommand::MapUpdate, values).map(drop)
     }
 
-    fn lookup_or_update(&self, command: Command, mut values: [u64; N]) -> Result<[u64; N]> {
+    fn lookup_or_update(&self, command: BpfCommand, mut values: [u64; N]) -> Result<[u64; N]> {
         let key = 0u32;
         let attr = AttrBuffer::new().push_fd(&self.fd).push_pointer(&raw const key);
         // SAFETY: `from_fd` has checked the sizes of key and value.
@@ -223,8 +227,9 @@ impl EgressProgram {
     pub(crate) fn load(name: &str, code: &[Instruction]) -> Result<Self> {
         let attr = AttrBuffer::new().push_u32s(&[PROG_TYPE_CGROUP_SKB, code.len() as u32]);
         let attr = attr.push_pointer(code.as_ptr()).push_pointer(c"Apache-2.0".as_ptr());
-        // SAFETY: the kernel reads that many instructions, and a C string.
-        unsafe { attr.skip(24).push_name(name).syscall_for_fd(Command::ProgramLoad) }.map(Self)
+        // SAFETY: the kernel reads `code.len()` instructions from `code`, and the licence is a
+        // static C string.
+        unsafe { attr.skip(24).push_name(name).syscall_for_fd(BpfCommand::ProgramLoad) }.map(Self)
     }
 
     /// Returns each program called `name`, with the ids of its maps in order of first use.
@@ -235,13 +240,13 @@ impl EgressProgram {
         let mut ids = [0u32; CGROUP_MAX_PROGS];
         let query = AttrBuffer::new().push_fd(cgroup).push_u32s(&[CGROUP_INET_EGRESS]).skip(8);
         let mut query = query.push_pointer(ids.as_mut_ptr()).push_u32s(&[CGROUP_MAX_PROGS as u32]);
-        // SAFETY: the kernel writes at most that many ids.
-        unsafe { query.syscall(Command::ProgramQuery) }?;
+        // SAFETY: the kernel writes at most `CGROUP_MAX_PROGS` ids, which is the length of `ids`.
+        unsafe { query.syscall(BpfCommand::ProgramQuery) }?;
         let mut programs = Vec::new();
         for id in ids.into_iter().take_while(|id| *id != 0) {
-            // SAFETY: there is no pointer.
+            // SAFETY: the attributes contain no pointer, and the command returns a new descriptor.
             let program = match unsafe {
-                AttrBuffer::new().push_u32s(&[id]).syscall_for_fd(Command::ProgramGetFdById)
+                AttrBuffer::new().push_u32s(&[id]).syscall_for_fd(BpfCommand::ProgramGetFdById)
             } {
                 Err(Errno::ENOENT) => continue,
                 program => program?,
@@ -259,18 +264,18 @@ impl EgressProgram {
         Ok(programs)
     }
 
-    /// The cgroup keeps the program and its maps alive from now on.
+    /// The cgroup keeps the program and its maps alive, even after this process has exited.
     pub(crate) fn attach(&self, cgroup: &File) -> Result<()> {
         let attr =
             AttrBuffer::new().push_fd(cgroup).push_fd(&self.0).push_u32s(&[CGROUP_INET_EGRESS]);
-        // SAFETY: there is no pointer.
-        unsafe { attr.push_u32s(&[F_ALLOW_MULTI]).syscall(Command::ProgramAttach) }.map(drop)
+        // SAFETY: the attributes are only descriptors and flags, with no pointer.
+        unsafe { attr.push_u32s(&[F_ALLOW_MULTI]).syscall(BpfCommand::ProgramAttach) }.map(drop)
     }
 
     pub(crate) fn detach(&self, cgroup: &File) -> Result<()> {
         let mut attr =
             AttrBuffer::new().push_fd(cgroup).push_fd(&self.0).push_u32s(&[CGROUP_INET_EGRESS]);
-        // SAFETY: there is no pointer.
-        unsafe { attr.syscall(Command::ProgramDetach) }.map(drop)
+        // SAFETY: the attributes are only descriptors and flags, with no pointer.
+        unsafe { attr.syscall(BpfCommand::ProgramDetach) }.map(drop)
     }
 }

@@ -108,7 +108,9 @@ pub(crate) fn assemble_egress_rule(
     let drop_unless_equal = |left, right| skip_if(0x1d, left, right, 0, &[&exit_with(0)]);
     let drop_unless_less = |left, right| skip_if(0xad, left, right, 0, &[&exit_with(0)]);
 
-    // Without IP options, a packet's addresses and ports have the layout of `bpf_sock_tuple`.
+    // Passes a packet whose receiver is a local socket in the exempt cgroup. The lookup key is
+    // copied straight from the packet, because without IP options its addresses and ports have the
+    // layout of `bpf_sock_tuple`.
     let pass_if_exempt = |ethertype: u16, offset, size| {
         let compare = [
             &[
@@ -136,7 +138,8 @@ pub(crate) fn assemble_egress_rule(
                 add(2, REG_STACK),
                 mov_imm(3, size),
             ],
-            &[mov_imm(4, -1), mov_imm(5, 0), call_helper(SK_LOOKUP_TCP)], // in the packet's network namespace
+            // -1 (`BPF_F_CURRENT_NETNS`) searches the packet's own network namespace.
+            &[mov_imm(4, -1), mov_imm(5, 0), call_helper(SK_LOOKUP_TCP)],
             &if_not_equal(0, 0, &[&compare]),
         ]
         .concat();
@@ -146,7 +149,8 @@ pub(crate) fn assemble_egress_rule(
     let check_stamp = [
         &load_map_fd(1, stamps)[..],
         &[mov_reg(2, 0), store64(REG_STACK, -8, REG_GENERATION), mov_imm(3, -8), add(3, REG_STACK)],
-        &[mov_imm(4, 1), call_helper(SK_STORAGE_GET)], // creates a missing stamp from the stack
+        // Flag 1 creates the stamp if it is missing, from the generation stored on the stack.
+        &[mov_imm(4, 1), call_helper(SK_STORAGE_GET)],
         &if_not_equal(0, 0, &[&[load64(1, 0, 0)], &drop_unless_equal(1, REG_GENERATION)]),
     ]
     .concat();

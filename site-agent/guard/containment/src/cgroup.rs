@@ -27,7 +27,8 @@ pub fn find_cgroup_root() -> Result<PathBuf, Error> {
     }
     let path = Path::new("/proc/self/mountinfo");
     let mountinfo = fs::read(path).map_err(Error::with_path(path))?;
-    // The table also lists mounts that a later one hides.
+    // Check each mount point's file system, because `mountinfo` also lists mounts that a later
+    // mount hides.
     root_mount_points(&String::from_utf8_lossy(&mountinfo))
         .find(|point| {
             is_on_cgroup_fs(point) == Ok(true) && access(*point, AccessFlags::W_OK).is_ok()
@@ -36,7 +37,8 @@ pub fn find_cgroup_root() -> Result<PathBuf, Error> {
         .ok_or(Error::NoHierarchy)
 }
 
-/// Yields only mounts of the root of this cgroup namespace. Other mounts lead outside a container.
+/// Yields the cgroup v2 mounts that show the root of this cgroup namespace. A container may also
+/// have mounts of the host's hierarchy, which must not be used.
 fn root_mount_points(mountinfo: &str) -> impl Iterator<Item = &Path> {
     mountinfo.lines().filter(|line| line.contains(" - cgroup2 ")).filter_map(|line| {
         let mut fields = line.split(' ').skip(3);
@@ -104,11 +106,12 @@ impl Cgroup {
     /// Fails if an existing cgroup cannot be read.
     pub fn list_pids(&self) -> io::Result<Vec<i32>> {
         let list = match fs::read_to_string(self.0.join("cgroup.procs")) {
-            // The parent of a threaded cgroup lists its processes.
+            // A threaded cgroup has no readable `cgroup.procs`. Its processes appear in an
+            // ancestor's list.
             Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => String::new(),
             list => ignore_not_found(list)?.unwrap_or_default(),
         };
-        // A process outside our PID namespace has the id 0.
+        // Skip 0, which the kernel lists for a process outside this PID namespace.
         let mut pids: Vec<i32> = list.lines().flat_map(str::parse).filter(|pid| *pid > 0).collect();
         for child in self.children()? {
             pids.extend(child.list_pids()?);
@@ -146,13 +149,14 @@ impl Cgroup {
     /// Fails if the cgroup's egress rules cannot be read or updated.
     pub fn close_connections(&self, drain_timeout: Duration) -> Result<(), Error> {
         if lacks_bpf() {
-            // A kernel that cannot destroy sockets must not block every release.
+            // Errors are ignored, or a kernel that cannot destroy sockets would make every release
+            // of a ticket fail.
             let _ = sock_diag::close_orphans(&cgroup_ids::load_recorded_ids(self), drain_timeout);
         }
         let rules = EgressRule::attached_to(self)?;
         if let Some(rule) = rules.first() {
-            // Best effort, for the benefit of the peers. Safety depends only on the muting below,
-            // which works without `sock_diag`.
+            // Closing the connections only lets the peers notice sooner, so errors are ignored.
+            // Safety depends on `mute_connections` below, which works without `sock_diag`.
             let _ = sock_diag::close_stamped(rule.stamp_map(), drain_timeout);
         }
         rules.iter().try_for_each(EgressRule::mute_connections)
@@ -205,7 +209,8 @@ pub(crate) fn poll_until(
 
 /// Returns `None` if the cgroup does not exist.
 fn open_control_file(cgroup: &Path, name: &str, flags: OFlag) -> io::Result<Option<File>> {
-    // If the hierarchy is not mounted here, every cgroup would wrongly appear to be removed.
+    // Fail if the path is not on a cgroup file system. Otherwise, with the hierarchy unmounted,
+    // every cgroup would appear to be removed and therefore empty.
     if cgroup.ancestors().find_map(|path| is_on_cgroup_fs(path).ok()) != Some(true) {
         return Err(Errno::EMEDIUMTYPE.into());
     }

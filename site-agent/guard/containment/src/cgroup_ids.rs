@@ -1,4 +1,5 @@
-//! Identifies a resource's sockets on a machine without BPF, where no rule stamps them.
+//! Identifies a resource's sockets by cgroup id, on machines without BPF, where no egress rule
+//! marks them.
 //!
 //! A socket keeps the id of the cgroup in which it was created. systemd removes that cgroup with
 //! its last process, so each enrollment and each repair records the ids on tmpfs.
@@ -26,7 +27,8 @@ pub(crate) fn load_recorded_ids(cgroup: &Cgroup) -> Vec<u64> {
     text.lines().flat_map(str::parse).collect()
 }
 
-/// Keeps the ids of removed cgroups, because their sockets may still exist.
+/// Adds the ids of `cgroup` and its descendants to the record. Ids of removed cgroups stay, because
+/// their sockets may still exist.
 pub(crate) fn record_current_ids(cgroup: &Cgroup) -> io::Result<()> {
     let previous_ids = load_recorded_ids(cgroup);
     let (mut ids, mut pending) = (previous_ids.clone(), vec![cgroup.clone()]);

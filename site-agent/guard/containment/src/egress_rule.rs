@@ -1,4 +1,7 @@
-//! The egress rule (C7). A cgroup has one for each of its tickets.
+//! The egress rule (containment rule C7): a BPF program that drops a cgroup's outgoing packets once
+//! a ticket's lease has expired. A cgroup has one rule for each of its tickets.
+//!
+//! A *generation* here is a counter that is raised to mute all existing connections.
 //!
 //! ```text
 //! pass if the receiver is a local TCP socket in cgroup.exempt
@@ -31,15 +34,17 @@ const CGROUP_RULE_NAME: &str = "tierce_lease";
 const SOCKET_RULE_NAME: &str = "tierce_sockets";
 const VARIABLES_MAP_NAME: &str = "tierce_cgroup";
 const BLOCKLIST_NAME: &str = "tierce_blocked";
-/// The kernel allows 64 programs per cgroup. By the time the oldest blocklist is evicted, TCP has
-/// stopped retransmitting its data.
+/// Leaves room below the kernel's limit of 64 programs per cgroup. Beyond this, the oldest
+/// blocklist is removed, on the assumption that its connections have stopped retransmitting.
 const MAX_BLOCKLISTS: usize = 32;
 
-/// A ticket's deadline and generation in the kernel.
+/// The BPF map from which egress rules read a ticket's deadline and connection generation. It also
+/// stores the term.
 #[derive(Debug)]
 pub(crate) struct LeaseMap {
     variables: SharedVariables<3>,
-    /// The lead of this process's time namespace over the clock that BPF programs read.
+    /// How far `CLOCK_BOOTTIME` in this process's time namespace is ahead of the clock that BPF
+    /// programs read.
     clock_offset_nanos: i64,
 }
 
@@ -76,7 +81,9 @@ impl LeaseMap {
 
     pub(crate) fn set_lease(&self, term: u64, deadline: Duration) -> Result<(), Error> {
         let [old_deadline, mut generation, old_term] = self.variables.get()?;
-        // Another site may have served in between. The generation must change before the deadline.
+        // A new term after an expiry means that another site may have held the ticket meanwhile, so
+        // old connections must stay muted. Raise the generation first, in a separate write, so that
+        // no old packet passes under the new deadline.
         if term != old_term && old_deadline <= self.to_kernel_nanos(boottime()) {
             generation += 1;
             self.variables.set([old_deadline, generation, term])?;
@@ -99,7 +106,8 @@ pub(crate) struct EgressRule {
     cgroup: Cgroup,
     program: EgressProgram,
     lease_map_id: u32,
-    /// The generation, and the id of the exempt cgroup or zero.
+    /// Two values: the counter that `mute_connections` raises, and the id of the cgroup that stays
+    /// reachable after expiry (zero for none).
     variables: SharedVariables<2>,
     stamp_map: OwnedFd,
     /// The map that lists the sockets of a socket rule. Zero for a cgroup rule.
@@ -122,7 +130,7 @@ impl EgressRule {
         let directory =
             ignore_not_found(File::open(cgroup.path())).map_err(Error::with_path(cgroup.path()))?;
         let programs = match directory.map(|dir| EgressProgram::list_attached(&dir, name)) {
-            // Where BPF is missing or forbidden, we have attached nothing.
+            // If the cgroup is gone, or BPF is missing or forbidden, no rule can be attached.
             None | Some(Err(Errno::ENOSYS | Errno::EPERM | Errno::EINVAL | Errno::ENOENT)) => {
                 Vec::new()
             }
@@ -158,8 +166,8 @@ impl EgressRule {
     }
 
     pub(crate) fn detach(&self) -> Result<(), Error> {
-        // Detaching discards the stamps, which would unmute the orphans. A running service keeps
-        // its live connections.
+        // Detaching would let muted connections send again. So first destroy the orphans, which no
+        // process has open. A running service keeps its open connections.
         let _ = sock_diag::destroy_orphans(self.stamp_map());
         match self.program.detach(&open_directory(&self.cgroup)?) {
             Err(Errno::ENOENT) => Ok(()), // already detached by another process
@@ -167,8 +175,8 @@ impl EgressRule {
         }
     }
 
-    /// If the kernel cannot reset the stamped connections, a blocklist program keeps them muted
-    /// after this rule is detached.
+    /// Resets every connection that has sent under this rule. If the kernel cannot do that,
+    /// attaches a blocklist program that keeps them muted after this rule is detached.
     pub(crate) fn reset_or_block_connections(&self) -> Result<(), Error> {
         if sock_diag::close_stamped(self.stamp_map(), Duration::ZERO).is_ok() {
             return Ok(());
@@ -182,7 +190,8 @@ impl EgressRule {
         Ok(EgressProgram::load(BLOCKLIST_NAME, &code)?.attach(&directory)?)
     }
 
-    /// Lets packets reach the local TCP sockets of the cgroup with this id, also after the lease.
+    /// Lets packets reach the local TCP sockets of the cgroup with this id, even after the lease
+    /// has expired.
     pub(crate) fn exempt_peers_in(&self, cgroup_id: u64) -> Result<(), Error> {
         let [generation, _] = self.variables.get()?;
         Ok(self.variables.set([generation, cgroup_id])?)
@@ -219,7 +228,8 @@ pub(crate) fn apply_to_sockets(pids: &[i32], lease: &LeaseMap) -> Result<bool, E
     };
     let mut has_new = false;
     let mut select = |socket: &OwnedFd| {
-        // SAFETY: this function has created the map, now or for the existing rule.
+        // SAFETY: `selection` comes from `create_socket_storage`, either above or in the call that
+        // attached the existing rule.
         has_new |= unsafe { bpf::insert_socket(&selection, socket) }?;
         Ok(())
     };

@@ -14,7 +14,8 @@ pub(crate) fn saturating_nanos(instant: Duration) -> u64 {
     instant.as_nanos().try_into().unwrap_or(u64::MAX)
 }
 
-/// Overwritten in place, so that a full tmpfs cannot prevent a renewal.
+/// The content of a ticket's `lease` file. The file is overwritten in place, so that a full tmpfs
+/// cannot prevent a renewal.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeaseFile {
     pub(crate) lease: Lease,
@@ -24,15 +25,12 @@ pub(crate) struct LeaseFile {
 
 impl LeaseFile {
     fn encode(&self) -> [[u8; 8]; 6] {
-        let Lease {
-            term,
-            stop_at,
-            egress_cutoff_at: cut_at,
-            has_unenrolled_dependents: has_non_members,
-        } = self.lease;
+        let Lease { term, stop_at, egress_cutoff_at: cut_at, has_unenrolled_dependents } =
+            self.lease;
         let (stop_at, cut_at) = (saturating_nanos(stop_at), saturating_nanos(cut_at));
-        let mut words = [0, term, stop_at, cut_at, has_non_members.into(), self.map_id.into()]
-            .map(u64::to_le_bytes);
+        let mut words =
+            [0, term, stop_at, cut_at, has_unenrolled_dependents.into(), self.map_id.into()]
+                .map(u64::to_le_bytes);
         words[0] = stable_hash(0, words.as_flattened()).to_le_bytes();
         words
     }
@@ -42,13 +40,14 @@ impl LeaseFile {
         (0..16).find_map(|_| {
             let mut words = [[0; 8]; 6];
             file.read_exact_at(words.as_flattened_mut(), 0).ok()?;
-            let [_, term, stop_at, cut_at, has_non_members, map_id] = words.map(u64::from_le_bytes);
+            let [_, term, stop_at, cut_at, has_unenrolled_dependents, map_id] =
+                words.map(u64::from_le_bytes);
             let [stop_at, cut_at] = [stop_at, cut_at].map(Duration::from_nanos);
             let lease = Lease {
                 term,
                 stop_at,
                 egress_cutoff_at: cut_at,
-                has_unenrolled_dependents: has_non_members != 0,
+                has_unenrolled_dependents: has_unenrolled_dependents != 0,
             };
             Some(Self { lease, map_id: map_id as u32 }).filter(|file| file.encode() == words)
         })
@@ -63,7 +62,8 @@ pub struct LeasePublisher {
 }
 
 impl LeasePublisher {
-    /// Reuses the BPF map of an earlier publisher, so that rules already attached see the renewals.
+    /// Performs no I/O. The first `publish` reuses the BPF map of an earlier publisher, so that
+    /// rules already attached see the renewals.
     pub fn new(directory: TicketDirectory) -> Self {
         Self { directory, map: None }
     }
@@ -79,7 +79,8 @@ impl LeasePublisher {
         let directory = self.directory;
         let mut map_id = 0;
         if self.map.is_none() {
-            // After a transient error, the file must still name the map that the rules use.
+            // Start with the map id from the old lease file. If opening the map fails temporarily,
+            // the new file must still name the map that the attached rules use.
             map_id = directory.read_lease_file().map_or(0, |file| file.map_id);
             let existing_map = directory.open_lease_map().transpose();
             self.map = existing_map.unwrap_or_else(|| LeaseMap::create(directory.ticket_hash)).ok();

@@ -38,7 +38,7 @@ use nix::errno::Errno;
 pub use cgroup::{Cgroup, CgroupProcsFile, find_cgroup_root};
 pub use lease::LeasePublisher;
 pub use registration::GuardRegistration;
-pub use registry::{Enrollment, Member, Registry, RepairedItem};
+pub use registry::{EnrolledResource, Enrollment, Registry, RepairedItem};
 pub use replica::Replica;
 pub use ticket::TicketDirectory;
 pub use tierce_enforcement::lease::Lease;
@@ -57,7 +57,7 @@ pub enum Error {
     /// The egress rule cannot be attached until the ticket's lease has been published.
     #[error("this machine has no lease of ticket {0}")]
     NoLease(String),
-    /// The refusal can also come from a container's seccomp filter.
+    /// A `bpf(2)` call failed. A common cause is a container's seccomp filter.
     #[error("the kernel refuses the egress rule: bpf: {0}")]
     Bpf(#[from] Errno),
     #[error("{}: {}", .0.display(), .1)]
@@ -91,13 +91,15 @@ pub fn lacks_bpf() -> bool {
     *LACKS_BPF
 }
 
-/// FNV-1a. The result must not change between releases, because services outlive an upgrade.
+/// The FNV-1a hash. It names cgroups and runtime directories, which outlive an upgrade of Tierce,
+/// so its result must never change.
 fn stable_hash(seed: u64, bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
     seed.to_le_bytes().iter().chain(bytes).fold(0xcbf2_9ce4_8422_2325, step)
 }
 
-/// Also maps `ENODEV` to `None`, which the kernel returns for a cgroup that was removed while open.
+/// Maps `ENOENT` to `None`, and also `ENODEV`, which the kernel returns for a cgroup that was
+/// removed while open.
 fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV)) => Ok(None),

@@ -18,9 +18,11 @@ pub struct GuardRegistration {
     /// The numeric id that identifies the ticket in the guard protocol.
     pub ticket: u32,
     pub term: u64,
-    /// W in protocol.md. Stored in whole milliseconds.
+    /// How long before the lease deadline the guard takes its last resort (W in docs/protocol.md).
+    /// Stored in whole milliseconds.
     pub watchdog_margin: Duration,
-    /// B in protocol.md. Stored in whole milliseconds.
+    /// How long the ticket's services may take to stop (B in docs/protocol.md). Stored in whole
+    /// milliseconds.
     pub stop_budget: Duration,
     /// An absolute path and its arguments.
     pub stop_command: Vec<String>,
@@ -58,9 +60,11 @@ impl GuardRegistration {
         directory.path().join(FILE_NAME).exists()
     }
 
-    /// Must only be called once the ticket's stop is proven.
+    /// Call this only once the ticket's services are proven stopped, because a restarted guard will
+    /// no longer know the ticket.
     pub fn remove(directory: TicketDirectory) {
-        let _ = fs::remove_file(directory.path().join(FILE_NAME)); // the file is usually gone already
+        // Errors are ignored, because the file is usually gone already.
+        let _ = fs::remove_file(directory.path().join(FILE_NAME));
     }
 
     /// Unreadable registrations are skipped.

@@ -28,28 +28,31 @@ use crate::{
 /// process, because a frozen agent that held a shared lock would block the emergency stop.
 static UPDATE_LOCK: Mutex<()> = Mutex::new(());
 
-/// A resource that may run under tickets.
+/// A resource that may run under tickets. This crate also calls it a *member* of those tickets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub struct EnrolledResource {
     pub resource: String,
     /// The resource must stop when the earliest of these leases expires.
     pub tickets: Vec<String>,
     pub cgroup: Option<Cgroup>,
-    /// `false` for mounts: their sockets inherit the cgroup, so the rule would block a late
-    /// unmount.
+    /// `false` for file system mounts. A network file system's sockets belong to the mounting
+    /// cgroup, so the rule would block an unmount after the lease has expired.
     pub needs_egress_rule: bool,
-    /// Killing the cgroup ends all effects of the resource (C2). Only honoured while the egress
-    /// rule is attached.
+    /// Killing the cgroup ends all effects of the resource (containment rule C2). The flag counts
+    /// only while the egress rule is attached.
     pub is_contained: bool,
-    /// The cgroup runs stop commands that must finish, so even the last resort does not kill it.
+    /// Even the guard's last resort must not kill the cgroup, for example because it runs stop
+    /// commands that must finish.
     pub is_kill_exempt: bool,
 }
 
 #[derive(Debug, Default)]
 pub struct Enrollment {
-    /// Always empty for a new or changed member.
+    /// The parts of an existing enrollment that had to be recreated. Always empty for a new or
+    /// changed member.
     pub repairs: Vec<RepairedItem>,
-    /// If set, the member may still run, but does not count as contained.
+    /// Why the egress rule could not be attached. The member may still run, but does not count as
+    /// contained.
     pub egress_rule_error: Option<Error>,
 }
 
@@ -74,9 +77,10 @@ impl fmt::Display for RepairedItem {
 
 #[derive(Debug, PartialEq, Eq)]
 struct MemberRecord {
-    member: Member,
-    /// Without BPF, the recorded cgroup ids count as the rule.
-    has_rule: bool,
+    member: EnrolledResource,
+    /// Whether the egress rule was attached. On a machine without BPF, this is true once the cgroup
+    /// ids are recorded instead.
+    has_egress_rule: bool,
 }
 
 /// The first two lines of a `MemberRecord`, which the guard parses without allocating.
@@ -116,7 +120,7 @@ impl MemberRecord {
         let cgroup = Some(lines.next()?).filter(|path| !path.is_empty()).map(Cgroup::new);
         let (resource, tickets) = (lines.next()?.to_owned(), lines.map(str::to_owned).collect());
         Some(Self {
-            member: Member {
+            member: EnrolledResource {
                 resource,
                 tickets,
                 cgroup,
@@ -124,16 +128,22 @@ impl MemberRecord {
                 is_contained,
                 is_kill_exempt,
             },
-            has_rule,
+            has_egress_rule: has_rule,
         })
     }
 
     fn encode(&self) -> String {
-        let Member { resource, tickets, cgroup, needs_egress_rule, is_contained, is_kill_exempt } =
-            &self.member;
+        let EnrolledResource {
+            resource,
+            tickets,
+            cgroup,
+            needs_egress_rule,
+            is_contained,
+            is_kill_exempt,
+        } = &self.member;
         let flags = FLAG_NAMES.into_iter().zip([
             *needs_egress_rule,
-            self.has_rule,
+            self.has_egress_rule,
             *is_contained,
             *is_kill_exempt,
         ]);
@@ -181,7 +191,8 @@ impl Registry {
     pub fn resource_cgroup(self, resource: &str) -> Result<Cgroup, Error> {
         let (root, runtime) = (find_cgroup_root()?, Path::new(RUNTIME_DIRECTORY));
         create_private_directory(runtime)?;
-        // Containers can share the hierarchy and the owner's name, but not their /run.
+        // Add the device number of `/run` to the name. Two containers may share the cgroup
+        // hierarchy and the owner name, but each has its own `/run`.
         let device = fs::metadata(runtime).map_err(Error::with_path(runtime))?.dev();
         Ok(Cgroup::new(root.join(format!("tierce-{}-{device:x}", self.file_name(resource)))))
     }
@@ -193,7 +204,7 @@ impl Registry {
     ///
     /// Fails without root, or if the cgroup or the record cannot be created. The guard may then be
     /// unaware of the member. A failure to attach a rule is reported in the `Enrollment` instead.
-    pub fn enroll(self, member: &Member) -> Result<Enrollment, Error> {
+    pub fn enroll(self, member: &EnrolledResource) -> Result<Enrollment, Error> {
         let _lock = UPDATE_LOCK.lock();
         self.enroll_locked(member)
     }
@@ -214,15 +225,16 @@ impl Registry {
     }
 
     /// Unlike `withdraw`, keeps the cgroup, because the member's processes may continue to run.
-    pub(crate) fn withdraw_and_detach(self, member: &Member) -> Result<(), Error> {
+    pub(crate) fn withdraw_and_detach(self, member: &EnrolledResource) -> Result<(), Error> {
         let _lock = UPDATE_LOCK.lock();
         detach_rules(member)?;
         self.remove_entries(member)?;
-        // A repair in another process may have attached the rules again.
+        // Detach again, because `repair_members` in another process may have reattached the rules
+        // before the record was removed.
         detach_rules(member)
     }
 
-    fn remove_entries(self, member: &Member) -> Result<(), Error> {
+    fn remove_entries(self, member: &EnrolledResource) -> Result<(), Error> {
         let resource = &member.resource;
         let links = member.tickets.iter().map(|ticket| self.link_path(ticket, resource));
         links
@@ -255,7 +267,7 @@ impl Registry {
     /// # Errors
     ///
     /// Fails if the record is unreadable or malformed.
-    pub fn load_member(self, resource: &str) -> Result<Option<Member>, Error> {
+    pub fn load_member(self, resource: &str) -> Result<Option<EnrolledResource>, Error> {
         if !Self::is_available() {
             return Ok(None);
         }
@@ -267,7 +279,7 @@ impl Registry {
     /// # Errors
     ///
     /// Fails if the directory or any record is unreadable or malformed.
-    pub fn load_members(self) -> Result<Vec<Member>, Error> {
+    pub fn load_members(self) -> Result<Vec<EnrolledResource>, Error> {
         let paths = self.record_paths()?;
         let records = paths.iter().filter_map(|path| MemberRecord::read(path).transpose());
         records.map(|record| Ok(record?.member)).collect()
@@ -282,8 +294,9 @@ impl Registry {
 
     /// Records whether the member's daemon is known to be in its cgroup.
     ///
-    /// Anybody can restart a script's daemon elsewhere, so the empty cgroup of an *unverified*
-    /// member does not prove a stop. A kill that finds a process in the cgroup verifies the member.
+    /// A daemon that an init script controls can be restarted by hand outside its cgroup. So the
+    /// empty cgroup of an *unverified* member does not prove a stop. A kill that finds a process in
+    /// the cgroup marks the member as verified.
     ///
     /// # Errors
     ///
@@ -297,7 +310,9 @@ impl Registry {
         AtomicWrite::volatile().write(&path, "").map_err(Error::with_path(&path))
     }
 
-    /// Marks a member as unverified even across a kill, which would find only helper processes.
+    /// Records that the member's daemon runs outside its cgroup, so that an empty cgroup does not
+    /// prove a stop. Unlike with `set_verified`, a kill does not clear this mark, because it would
+    /// hit only helper processes.
     ///
     /// # Errors
     ///
@@ -313,7 +328,8 @@ impl Registry {
         fs::metadata(self.unverified_path(resource)).is_ok_and(|marker| marker.len() > 0)
     }
 
-    /// See [`Self::set_verified`]. A new member is verified.
+    /// True unless the member's daemon may be running outside its cgroup; see
+    /// [`Self::set_verified`].
     pub fn is_verified(self, resource: &str) -> bool {
         matches!(self.unverified_path(resource).try_exists(), Ok(false))
     }
@@ -323,12 +339,14 @@ impl Registry {
     pub fn repair_members(self) -> Vec<(String, Result<Enrollment, Error>)> {
         let repair = |path: &PathBuf| {
             let _lock = UPDATE_LOCK.lock();
-            let MemberRecord { member, has_rule } = match MemberRecord::read(path) {
+            let MemberRecord { member, has_egress_rule: has_rule } = match MemberRecord::read(path)
+            {
                 Ok(record) => record?,
                 Err(error) => return Some((String::new(), Err(error))),
             };
             match self.enroll_locked(&member) {
-                // Another process has withdrawn the member concurrently.
+                // Another process withdrew the member during the repair, so detach the rule that
+                // the repair has just attached.
                 Ok(enrollment)
                     if enrollment.repairs.contains(&RepairedItem::EgressRule) && !path.exists() =>
                 {
@@ -340,7 +358,8 @@ impl Registry {
                 {
                     None
                 }
-                // systemd removes its empty cgroups at a shutdown. Nothing has run unprotected.
+                // Do not report a recreated systemd slice. systemd removes empty cgroups at
+                // shutdown, and nothing can have run unprotected in an empty one.
                 Ok(Enrollment { repairs, egress_rule_error: None })
                     if repairs.contains(&RepairedItem::Cgroup)
                         && !member.cgroup.iter().any(is_managed_by_tierce) =>
@@ -356,7 +375,7 @@ impl Registry {
         }
     }
 
-    fn enroll_locked(self, member: &Member) -> Result<Enrollment, Error> {
+    fn enroll_locked(self, member: &EnrolledResource) -> Result<Enrollment, Error> {
         if !Self::is_available() {
             return Err(Error::NotRoot);
         }
@@ -374,7 +393,7 @@ impl Registry {
                 Err(error) => enrollment.egress_rule_error = Some(error),
             }
         }
-        let record = MemberRecord { member: member.clone(), has_rule };
+        let record = MemberRecord { member: member.clone(), has_egress_rule: has_rule };
         let is_unchanged = previous.as_ref() == Some(&record);
         if !is_unchanged {
             create_private_directory(&self.records_dir())?;
@@ -465,7 +484,7 @@ fn is_managed_by_tierce(cgroup: &Cgroup) -> bool {
     cgroup.path().extension().is_none()
 }
 
-fn detach_rules(member: &Member) -> Result<(), Error> {
+fn detach_rules(member: &EnrolledResource) -> Result<(), Error> {
     let cgroup = member.cgroup.as_ref().filter(|cgroup| cgroup.path().exists());
     match cgroup.map_or(Ok(false), |cgroup| egress_rule::sync_cgroup_rules(cgroup, &[])) {
         // Another process has already detached the rule.

@@ -12,14 +12,15 @@ use std::time::Duration;
 use tierce_sys::clock::boottime;
 
 use crate::egress_rule::{self, EgressRule};
-use crate::{Cgroup, Enrollment, Error, Member, Registry, find_cgroup_root, sock_diag};
+use crate::{Cgroup, EnrolledResource, Enrollment, Error, Registry, find_cgroup_root, sock_diag};
 
-/// A data driver's store, or an instance of a promotable clone.
+/// The containment of one replicated server: either a ticket's data store, or an instance of a
+/// promotable clone.
 #[derive(Clone, Debug)]
 pub struct Replica {
     registry: Registry,
     id: String,
-    /// `None` for a clone instance.
+    /// The ticket whose data this server stores. `None` for a clone instance.
     store_ticket: Option<String>,
 }
 
@@ -41,8 +42,9 @@ impl Replica {
         format!("{}:promoted", self.id)
     }
 
-    /// Returns `Some` only while the replica may be the primary.
-    pub fn load_member(&self) -> Option<Member> {
+    /// Returns the replica's entry in the registry, which exists only while the replica may be the
+    /// primary.
+    pub fn load_member(&self) -> Option<EnrolledResource> {
         self.registry.load_member(&self.member_id()).ok().flatten()
     }
 
@@ -70,7 +72,9 @@ impl Replica {
     pub fn create_cgroup(&self) -> Result<Cgroup, Error> {
         let cgroup = self.cgroup()?;
         cgroup.create()?;
-        // A container's cgroups and their rules can outlive its /run.
+        // If the replica is not enrolled, any egress rule on its cgroup is stale and would mute the
+        // server. Such rules remain when a container restarts with an empty `/run` but keeps its
+        // cgroups.
         if self.registry.load_member(&self.member_id())?.is_none() {
             egress_rule::sync_cgroup_rules(&cgroup, &[])?;
         }
@@ -86,8 +90,9 @@ impl Replica {
         self.registry.resource_cgroup(&format!("{}:control", self.id))
     }
 
-    /// The server may respond to TCP sockets in this cgroup even after the lease has expired, so
-    /// that a late demotion need not kill an in-memory store.
+    /// Creates the cgroup for the programs that promote and demote the server. If the lease has
+    /// expired, the muted server is allowed to answer these programs. It can then still be demoted
+    /// instead of killed, which would lose in-memory data.
     ///
     /// # Errors
     ///
@@ -139,7 +144,7 @@ impl Replica {
         if self.load_member().is_some_and(|old| old.cgroup.is_some() && old.cgroup != cgroup) {
             self.lift_enforcement()?;
         }
-        self.registry.enroll(&Member {
+        self.registry.enroll(&EnrolledResource {
             resource: self.member_id(),
             tickets: tickets.to_vec(),
             needs_egress_rule: cgroup.is_some(),
@@ -166,7 +171,8 @@ impl Replica {
                 &lease.ok_or_else(|| Error::NoLease(ticket.clone()))?,
             )
         });
-        // Another process may have demoted the server concurrently.
+        // Another process may have demoted the server meanwhile. If so, remove the rule that was
+        // just attached.
         if self.load_member().is_none() {
             return self.lift_enforcement().map(|()| false);
         }
@@ -192,14 +198,16 @@ impl Replica {
     /// Blocks for at most `timeout`, while peers acknowledge what closed connections have queued.
     pub fn drain_closed_connections(&self, timeout: Duration) {
         if let Some(rule) = self.attached_rules().unwrap_or_default().first() {
-            let _ = sock_diag::drain_orphans(rule.stamp_map(), timeout); // best effort, for the peers
+            // Errors are ignored: draining only helps the peers, and safety does not depend on it.
+            let _ = sock_diag::drain_orphans(rule.stamp_map(), timeout);
         }
     }
 
     /// Detaches the rules after a confirmed demotion or stop.
     ///
-    /// While the lease is valid, open connections are kept, because they carry the rest of the log.
-    /// After expiry they are closed first, because they may hold acknowledgements of late writes.
+    /// While the lease is valid, open connections are kept, because they carry the rest of the
+    /// replication log. After expiry they are closed first, because they could still deliver
+    /// acknowledgements for writes that came too late.
     ///
     /// # Errors
     ///
@@ -213,7 +221,8 @@ impl Replica {
         }
         detach()?;
         self.registry.withdraw_and_detach(&member)?;
-        // A monitor in another process may have attached the rule again.
+        // Detach again, because a monitor in another process may have reattached the socket rule
+        // before the record was removed.
         detach()
     }
 
@@ -269,7 +278,8 @@ impl ProcessIdentity {
         if self.executable == server.executable {
             return self.working_dir == server.working_dir;
         }
-        // Root's other programs, such as cron or sshd, have nothing to do with the store.
+        // Another program counts as the server's supervisor if it runs as the same user. That does
+        // not hold for root, which also runs unrelated programs such as cron.
         self.uid == server.uid && self.uid != 0
     }
 }

@@ -1,6 +1,8 @@
-//! Finds and destroys the TCP connections that a rule has stamped, through `sock_diag(7)`.
+//! Finds and destroys a resource's TCP connections through `sock_diag(7)`.
 //!
-//! The stamp also identifies orphans whose cgroup is gone. Only our network namespace is searched.
+//! The egress rule *stamps* each connection that sends under it with an entry in a BPF map. The
+//! stamp also identifies *orphans*, the connections that no process has open, even if their cgroup
+//! is gone. Only this process's network namespace is searched.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -18,7 +20,8 @@ const INET_DIAG_REQ_SK_BPF_STORAGES: u16 = NLA_F_NESTED | 2;
 const SK_DIAG_BPF_STORAGE_REQ_MAP_FD: u16 = 1;
 const INET_DIAG_SK_BPF_STORAGES: u16 = NLA_F_NESTED | 0x14;
 const INET_DIAG_CGROUP_ID: u16 = 0x15;
-/// `FIN_WAIT1`, `LAST_ACK` and `CLOSING`. In these states the queue ends with a FIN.
+/// The bit mask of the TCP states `FIN_WAIT1`, `LAST_ACK` and `CLOSING`, in which the send queue
+/// ends with a FIN.
 const CLOSING_STATES: u32 = (1 << 4) | (1 << 9) | (1 << 11);
 /// The closing states plus `ESTABLISHED`, `SYN_SENT` and `CLOSE_WAIT`. No other state has data to
 /// send.
@@ -61,7 +64,8 @@ fn drain_and_reset(
         connections = list(&mut netlink)?;
         Ok(connections.iter().all(|connection| !connection.has_queued_data))
     })?;
-    // A reset can make the peer discard a response that it has not read yet.
+    // Unless `drain_timeout` is zero, spare connections that have sent everything and are closing,
+    // because a reset could make the peer discard a response that it has not read yet.
     connections.retain(|c| drain_timeout.is_zero() || c.has_queued_data || !c.is_closing);
     connections.iter().try_for_each(|connection| netlink.destroy_connection(connection))
 }

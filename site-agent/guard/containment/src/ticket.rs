@@ -40,15 +40,16 @@ impl TicketDirectory {
         self.kill_matching(|member| member.is_contained)
     }
 
-    /// Returns `true` if everything under the ticket is contained and has no process (C3). Returns
-    /// `false` if anything is unreadable or the lease has a different term.
+    /// Returns `true` if everything under the ticket is contained and has no process (rule C3 in
+    /// docs/safety.md). Returns `false` if anything is unreadable or the lease has a different
+    /// term.
     pub fn proves_stop(self, term: u64) -> bool {
         self.read_lease().is_some_and(|lease| lease.covers_only_members(term))
             && self.are_members_stopped()
     }
 
-    /// A member counts as stopped if it is contained and its cgroup is empty. Unreadable members
-    /// count as running.
+    /// A member counts as stopped if it is contained, its daemon cannot have left its cgroup, and
+    /// that cgroup is empty. Unreadable members count as running.
     pub fn are_members_stopped(self) -> bool {
         self.all_members_satisfy(|name, member| {
             let is_populated = member.cgroup.and_then(|path| cgroup::is_populated(path).ok());
@@ -57,7 +58,8 @@ impl TicketDirectory {
         })
     }
 
-    /// See [`crate::Registry::set_verified`].
+    /// True unless the member's daemon may be running outside its cgroup; see
+    /// [`crate::Registry::set_verified`].
     fn is_verified(self, name: &CStr) -> bool {
         let markers = self.open_file("../unverified", OFlag::O_PATH);
         let marker = markers.and_then(|markers| open_at(markers, name, OFlag::O_PATH));
@@ -74,7 +76,8 @@ impl TicketDirectory {
                     && let Ok(marker) = open_at(&markers, name, OFlag::O_RDONLY)
                     && matches!(marker.read_at(&mut [0], 0), Ok(0))
                 {
-                    let _ = unlinkat(markers, name, UnlinkatFlags::NoRemoveDir); // a stop may race
+                    // A concurrent stop may have removed the marker already.
+                    let _ = unlinkat(markers, name, UnlinkatFlags::NoRemoveDir);
                 }
                 count += usize::from(is_populated && cgroup::kill(path).is_ok());
             }

@@ -11,21 +11,22 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use tierce_containment::{
-    Cgroup, Error, Lease, LeasePublisher, Member, Registry, RepairedItem, Replica,
+    Cgroup, EnrolledResource, Error, Lease, LeasePublisher, Registry, RepairedItem, Replica,
     check_kernel_support,
 };
 use tierce_sys::clock::boottime;
 use tierce_tests::skip;
 
 const LONG_DURATION: Duration = Duration::from_mins(1);
-/// Long enough for the first retransmissions of dropped packets.
+/// A peer counts as silent after this long without data. That covers TCP's first retransmissions of
+/// a dropped packet.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The resource `db` under the ticket `web`.
 struct EnrolledService {
     registry: Registry,
     publisher: LeasePublisher,
-    member: Member,
+    member: EnrolledResource,
     cgroup: Cgroup,
 }
 
@@ -43,7 +44,7 @@ impl EnrolledService {
         let mut publisher = LeasePublisher::new(registry.ticket_dir("web"));
         publisher.publish(lease_expiring_in(1, LONG_DURATION)).unwrap();
         let cgroup = registry.resource_cgroup("db").unwrap();
-        let member = Member {
+        let member = EnrolledResource {
             resource: "db".to_owned(),
             tickets: vec!["web".to_owned()],
             cgroup: Some(cgroup.clone()),
@@ -68,7 +69,7 @@ impl EnrolledService {
         fs::create_dir_all(self.unit_cgroup().path()).unwrap();
         let procs_file = self.unit_cgroup().open_procs_file().unwrap();
         let mut command = Command::new("bash");
-        // SAFETY: `add_current_process` makes one system call.
+        // SAFETY: `add_current_process` only calls `write`, which is async-signal-safe.
         unsafe { command.pre_exec(move || procs_file.add_current_process()) };
         command.args(["-c", script]).stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()
     }
@@ -89,7 +90,8 @@ impl EnrolledService {
         (child, peer)
     }
 
-    /// Expires the lease, and leaves an orphan with a queued write in a removed cgroup.
+    /// Expires the lease, and lets a process write to a TCP connection and exit, so that the data
+    /// stays queued in the kernel. Removes the process's cgroup, and returns the receiving end.
     fn leave_queued_write(&mut self) -> TcpStream {
         let (mut child, peer) = self.spawn_tcp_sender();
         self.publisher.publish(lease_expiring_in(1, Duration::ZERO)).unwrap();
@@ -226,7 +228,8 @@ fn stop_proof_requires_contained_members_with_empty_cgroups() {
     assert_eq!(ticket.kill_contained(), 1);
     assert!(service.cgroup.wait_until_empty(LONG_DURATION).unwrap() && ticket.proves_stop(1));
 
-    let mount = Member { resource: "mount".to_owned(), cgroup: None, ..service.member.clone() };
+    let mount =
+        EnrolledResource { resource: "mount".to_owned(), cgroup: None, ..service.member.clone() };
     registry.enroll(&mount).unwrap();
     assert!(!ticket.proves_stop(1));
     registry.withdraw("mount").unwrap();
@@ -243,8 +246,11 @@ fn kill_all_skips_exempt_members() {
     let Some(service) = EnrolledService::enroll() else { return };
     service.spawn_script("setsid -f sleep 600").wait().unwrap();
     for (spared, killed) in [(true, 0), (false, 1)] {
-        let member =
-            Member { is_contained: false, is_kill_exempt: spared, ..service.member.clone() };
+        let member = EnrolledResource {
+            is_contained: false,
+            is_kill_exempt: spared,
+            ..service.member.clone()
+        };
         service.registry.enroll(&member).unwrap();
         assert_eq!(service.registry.ticket_dir("web").kill_all(), killed);
     }
@@ -336,7 +342,8 @@ fn muted_replica_reaches_only_control_cgroup() {
     replica.remove_cgroups();
 }
 
-/// Makes this thread's `SOCK_DESTROY` requests fail. No other write of a replica has their size.
+/// Simulates a kernel without `SOCK_DESTROY` in this thread. A seccomp filter fails each 72-byte
+/// `write`, a size that only those requests have in the code under test.
 fn forbid_socket_destruction() {
     use seccompiler::{
         BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,

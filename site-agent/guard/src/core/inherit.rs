@@ -9,8 +9,8 @@ use super::{BootTime, Guard, InputOutcome, Lease, Term, Ticket};
 
 impl Guard {
     /// Arms a registered ticket with its last published lease, and returns whether it is now
-    /// guarded. `are_members_stopped` means that the ticket's cgroups prove the stop of all
-    /// members.
+    /// guarded. `are_members_stopped` means that empty cgroups prove the stop of all resources that
+    /// are enrolled under the ticket.
     pub fn inherit_ticket(
         &mut self,
         now: BootTime,

@@ -1,28 +1,31 @@
 //! The guard's deadline state machine: no clock, no I/O, no allocation after `new`.
 //!
-//! Each ticket has a deadline D and a time `stop_at` (D − W − B in protocol.md) at which its
-//! dependents must start to stop. Normally the agent stops them, but the agent can be killed,
-//! frozen or starved. The guard must then step in, or two sites would run the same service.
+//! Each ticket has a lease deadline D. The last resort is due one watchdog margin W earlier, at D −
+//! W. The ticket's services (its *dependents*) must start to stop one stop budget before that, at
+//! `stop_at`. Normally the agent stops them, but the agent can be killed, frozen or starved. The
+//! guard must then step in, or two sites would run the same service.
 //!
 //! A ticket starts *armed*. If `stop_at` passes without a renewal, the ticket is *stopping*.
 //! If the stop is confirmed, the ticket is *idle*. If D − W passes first, it is *reset*. The guard
 //! requests a reset once per ticket. After that it never pets the watchdog again, unless the last
 //! resort reports that it killed the dependents and left the node running.
 //!
-//! From the middle of the stop budget, the guard also kills the ticket's contained cgroups (C4).
+//! From the middle of the stop budget, the guard also kills the ticket's contained cgroups (rule C4
+//! in docs/safety.md).
 //!
 //! Invariants (the property test checks them with a deliberately simple reference model):
 //! - `never-late`: after a tick at `now`, no ticket with `now ≥ D − W` is armed or stopping.
 //! - `never-early`: no stop command is run while `now < stop_at`; no reset while `now < D − W`.
-//! - `pet-in-time` (R14): a pet at `t` implies `t + watchdog timeout ≤ D` for every armed ticket.
+//! - `pet-in-time` (R14 in docs/protocol.md): a pet at `t` implies `t + watchdog timeout ≤ D` for
+//!   every armed ticket.
 //! - `extend-only`: no input moves the deadline of an armed ticket earlier.
 //! - `no-late-stop`: no arming is acknowledged while a stop command of the ticket runs.
 //! - `terms-grow`: an input that carries a lower term than one seen changes nothing.
 //!
 //! One renewal covers all tickets of a site, so `RenewAll` costs the same for one ticket as for
 //! 10,000. The shared lease is stored outside the table, and each slot records whether it follows
-//! that lease. The cached `earliest_due` is only a lower bound: too early costs one scan, and too
-//! late never happens.
+//! that lease. The cached `earliest_due` is only a lower bound. If it is too early, the cost is one
+//! needless scan of the table.
 
 mod inherit;
 mod table;
@@ -36,7 +39,7 @@ use crate::limits::{
 use std::collections::VecDeque;
 use std::time::Duration;
 use table::TicketTable;
-pub use table::{Phase, Slot, SlotId};
+pub use table::{SlotId, SlotPhase, TicketSlot};
 use tierce_containment::TicketDirectory;
 use tierce_enforcement::lease::cgroup_kill_time;
 
@@ -72,9 +75,11 @@ fn saturating_nanos(duration: Duration) -> u64 {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Lease {
-    /// D − W − B: without a renewal, the stop command runs at this time.
+    /// Without a renewal, the stop command runs at this time: the deadline minus the watchdog
+    /// margin and the stop budget.
     pub stop_at: BootTime,
-    /// D: no dependent may run after this time.
+    /// The end of the lease (D in docs/protocol.md). None of the ticket's services may run after
+    /// it.
     pub deadline: BootTime,
 }
 
@@ -95,7 +100,7 @@ pub enum Input {
         term: Term,
         lease: Lease,
     },
-    /// Extend every armed ticket that is not pinned.
+    /// Extends the lease of every guarded ticket, except those excluded by `PinLease`.
     RenewAll {
         lease: Lease,
     },
@@ -120,15 +125,17 @@ pub enum Input {
         /// The command has confirmed that the dependents are stopped.
         succeeded: bool,
     },
-    /// Follows a reset that has ended the ticket's dependents and left the node running.
+    /// The daemon's answer to `Effect::Reset` if the ticket's services are gone and the node keeps
+    /// running.
     DependentsKilled {
         ticket: Ticket,
         /// Must match the term of the reset, or the input is ignored.
         term: Term,
-        /// If set, `StopCommandExited` is still to come.
+        /// The stop command has not exited yet, so a `StopCommandExited` will follow.
         is_command_running: bool,
     },
-    /// Time has passed. Send this after all pending input, so that renewals count first.
+    /// Checks the deadlines. Send this after all pending input, so that a waiting renewal prevents
+    /// a stop.
     Tick,
 }
 
@@ -145,18 +152,20 @@ pub enum InputOutcome {
     Busy,
     /// The ticket stays unguarded until a stop command is registered.
     NoStopCommand,
-    /// The input was ignored: `stop_at` is after D − W, the deadline exceeds the maximum lease, or
-    /// the lease has expired and the guard has already confirmed its stop.
+    /// The input was ignored: `stop_at` is later than the time for the last resort, the lease
+    /// exceeds `MAX_LEASE_DURATION`, or it has expired and the guard has already stopped the
+    /// ticket.
     InvalidLease,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResetReason {
-    /// The stop command was still running at D − W.
+    /// The stop command was still running when the last resort became due.
     StopHung,
-    /// The stop command had failed, and D − W passed before the next retry.
+    /// The stop command had failed, and the last resort became due before the next retry.
     StopFailed,
-    /// D − W passed before a stop could begin, because the guard itself was delayed.
+    /// The last resort became due before a stop command could start, usually because the guard
+    /// itself was delayed.
     GuardDelayed,
 }
 
@@ -172,7 +181,7 @@ impl ResetReason {
 
 /// An event that the daemon logs and, if it concerns a ticket, forwards to the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Report {
+pub enum GuardReport {
     /// The guard stopped the dependents itself.
     Stopped { ticket: Ticket, term: Term },
     /// A stop command failed; it will be run again until the reset is due.
@@ -195,14 +204,15 @@ pub enum Effect {
         term: Term,
     },
     KillContainedCgroups(Ticket),
-    /// Take the last resort now, unless the ticket's cgroups prove its stop.
+    /// Take the last resort now, unless empty cgroups prove that the ticket's services have
+    /// stopped.
     Reset {
         ticket: Ticket,
         term: Term,
         reason: ResetReason,
     },
     PetWatchdog,
-    Report(Report),
+    Report(GuardReport),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -216,17 +226,19 @@ pub struct TicketCounts {
 #[derive(Debug)]
 pub struct Guard {
     table: TicketTable,
-    /// W: how long before the deadline the last resort is taken.
+    /// How long before a lease deadline the last resort is taken (W in docs/protocol.md).
     watchdog_margin: Duration,
     watchdog_timeout: Option<Duration>,
     shared_lease: Lease,
-    /// A slot follows only the renewals that came after it was armed.
+    /// The number of accepted `RenewAll` inputs. Each slot notes this count when it is armed, so
+    /// that only later renewals extend it.
     renewal_count: u64,
     counts: TicketCounts,
     /// Stop commands running, and failed ones waiting to run again.
     unconfirmed_stops: u32,
     running_commands: usize,
-    /// Lower bounds of the next action and of the deadline, over all guarded slots.
+    /// Lower bounds over all guarded tickets: `stop_at` for the guard's next action, and `deadline`
+    /// for the earliest lease deadline.
     earliest_due: Lease,
     earliest_pinned_due: Lease,
     next_pet_at: BootTime,
@@ -254,10 +266,12 @@ impl Guard {
         }
     }
 
-    /// Sets W. Returns `false` if the watchdog could not fire between its last pet and D.
+    /// Sets how long before a lease deadline the last resort is taken. Returns `false`, and changes
+    /// nothing, if `margin` is shorter than the watchdog's timeout.
     pub fn set_watchdog_margin(&mut self, margin: Duration) -> bool {
         if self.watchdog_timeout.is_some_and(|timeout| timeout > margin) {
-            return false; // I2: W covers the watchdog
+            // The watchdog could fire after the lease deadline, which inequality I2 forbids.
+            return false;
         }
         self.watchdog_margin = margin;
         if self.guarded_count() > 0 {
@@ -300,13 +314,14 @@ impl Guard {
         self.counts.armed + self.counts.stopping
     }
 
-    /// Returns lower bounds, which may be earlier than the actual times.
+    /// Returns lower bounds for the guard's next action (`stop_at`) and for the earliest lease
+    /// deadline. The actual times may be later.
     pub fn earliest_due(&self) -> Lease {
         self.earliest_due
     }
 
     /// Yields the tickets from `from` on in ascending order, each with its effective lease.
-    pub fn list_tickets(&self, from: Ticket) -> impl Iterator<Item = (&Slot, Lease)> + '_ {
+    pub fn list_tickets(&self, from: Ticket) -> impl Iterator<Item = (&TicketSlot, Lease)> + '_ {
         self.table.iter_from(from).map(|slot| (slot, self.effective_lease(slot)))
     }
 
@@ -334,10 +349,14 @@ impl Guard {
                 self.handle_dependents_killed(ticket, term, is_command_running);
             }
             Input::AgentDisconnected => {
-                self.push_report(Report::AgentDisconnected { guarded_count: self.guarded_count() });
+                self.push_report(GuardReport::AgentDisconnected {
+                    guarded_count: self.guarded_count(),
+                });
             }
             Input::AgentConnected => {
-                self.push_report(Report::AgentConnected { guarded_count: self.guarded_count() });
+                self.push_report(GuardReport::AgentConnected {
+                    guarded_count: self.guarded_count(),
+                });
             }
             Input::Tick => self.handle_tick(now),
         }
@@ -359,16 +378,17 @@ impl Guard {
         if term < slot.term {
             return InputOutcome::StaleTerm;
         }
-        if slot.phase == Phase::Disarming {
+        if slot.phase == SlotPhase::Disarming {
             return InputOutcome::StopInProgress;
         }
-        let stopping = matches!(slot.phase, Phase::Stopping | Phase::StopFailed { .. });
-        if slot.phase == Phase::ResetRequested || (stopping && term > slot.term) {
+        let stopping = matches!(slot.phase, SlotPhase::Stopping | SlotPhase::StopFailed { .. });
+        if slot.phase == SlotPhase::ResetRequested || (stopping && term > slot.term) {
             return InputOutcome::Busy;
         }
-        if slot.phase == Phase::Idle {
-            // An agent that resumes after a freeze resends its old lease. A second stop would have
-            // too little time.
+        if slot.phase == SlotPhase::Idle {
+            // An agent that resumes after a freeze may resend a lease for which the guard has
+            // already stopped the services. Refuse it, because a second stop would have too little
+            // time and could end in a needless reset.
             if slot.stopped_by_guard && term == slot.term && lease.stop_at <= now {
                 return InputOutcome::InvalidLease;
             }
@@ -376,10 +396,10 @@ impl Guard {
             slot.base_lease = lease;
             slot.follows_renewals = true;
             slot.renewals_at_arming = self.renewal_count;
-            slot.phase = Phase::Armed;
+            slot.phase = SlotPhase::Armed;
             self.counts.armed += 1;
         } else {
-            slot.base_lease = old.extended_to(lease); // extend-only
+            slot.base_lease = old.extended_to(lease); // a guarded lease is never shortened
             if term > slot.term {
                 slot.follows_renewals = true; // a pin applies only to the revoked term
                 slot.renewals_at_arming = self.renewal_count;
@@ -387,15 +407,16 @@ impl Guard {
         }
         slot.term = term;
         let (base_lease, pinned) = (slot.base_lease, !slot.follows_renewals);
-        lower_bound_to(&mut self.earliest_due, base_lease);
+        keep_earlier_times(&mut self.earliest_due, base_lease);
         if pinned {
-            lower_bound_to(&mut self.earliest_pinned_due, base_lease);
+            keep_earlier_times(&mut self.earliest_pinned_due, base_lease);
         }
-        // A failed stop is not retried under a valid lease, so the agent would otherwise wait
-        // forever.
-        if matches!(self.table.get(id).phase, Phase::StopFailed { .. }) && now < base_lease.stop_at
+        // The guard's stop has failed, but the lease is valid again, so the stop will not be
+        // retried. Rearm the ticket, or the agent would wait forever for that stop to end.
+        if matches!(self.table.get(id).phase, SlotPhase::StopFailed { .. })
+            && now < base_lease.stop_at
         {
-            self.set_phase(id, Phase::Armed);
+            self.set_phase(id, SlotPhase::Armed);
             return InputOutcome::Accepted;
         }
         if stopping { InputOutcome::StopInProgress } else { InputOutcome::Accepted }
@@ -410,10 +431,11 @@ impl Guard {
         }
         self.shared_lease = lease;
         self.renewal_count += 1;
-        // Every unpinned slot now lasts at least as long as the shared lease.
+        // Update the cached bound without a scan: every unpinned ticket now lasts at least as long
+        // as the shared lease, so only pinned tickets can be due earlier.
         self.earliest_due = self.earliest_pinned_due;
         if self.guarded_count() > 0 {
-            lower_bound_to(&mut self.earliest_due, self.shared_lease);
+            keep_earlier_times(&mut self.earliest_due, self.shared_lease);
         }
         if self.unconfirmed_stops > 0 {
             self.earliest_due.stop_at = BootTime(0); // retries have separate timers: force a scan
@@ -421,8 +443,8 @@ impl Guard {
         InputOutcome::Accepted
     }
 
-    /// Needed when a renewal ends earlier than the previous one. Older slots keep the longer lease,
-    /// while a ticket armed in between gets no more time than it was given.
+    /// Stores each slot's effective lease in the slot itself. This must precede replacing the
+    /// shared lease with an earlier one, which would otherwise shorten the leases that follow it.
     fn copy_shared_lease_to_slots(&mut self) {
         for id in self.table.ids() {
             let lease = self.effective_lease(self.table.get(id));
@@ -443,8 +465,8 @@ impl Guard {
         slot.base_lease = lease;
         slot.follows_renewals = false;
         if slot.phase.is_guarded() {
-            lower_bound_to(&mut self.earliest_pinned_due, lease);
-            lower_bound_to(&mut self.earliest_due, lease);
+            keep_earlier_times(&mut self.earliest_pinned_due, lease);
+            keep_earlier_times(&mut self.earliest_due, lease);
         }
         InputOutcome::Accepted
     }
@@ -455,11 +477,11 @@ impl Guard {
         if term < slot.term {
             return InputOutcome::StaleTerm;
         }
-        if slot.phase == Phase::ResetRequested {
+        if slot.phase == SlotPhase::ResetRequested {
             return InputOutcome::Busy; // a requested reset cannot be cancelled
         }
-        let is_command_running = matches!(slot.phase, Phase::Stopping | Phase::Disarming);
-        self.set_phase(id, if is_command_running { Phase::Disarming } else { Phase::Idle });
+        let is_command_running = matches!(slot.phase, SlotPhase::Stopping | SlotPhase::Disarming);
+        self.set_phase(id, if is_command_running { SlotPhase::Disarming } else { SlotPhase::Idle });
         self.table.get_mut(id).term = term;
         InputOutcome::Accepted
     }
@@ -467,20 +489,20 @@ impl Guard {
     fn handle_stop_exit(&mut self, now: BootTime, ticket: Ticket, term: Term, succeeded: bool) {
         let Some(id) = self.table.find(ticket) else { return };
         let slot = self.table.get(id);
-        if slot.phase == Phase::Disarming {
-            self.set_phase(id, Phase::Idle);
-        } else if slot.phase != Phase::Stopping || slot.term != term {
+        if slot.phase == SlotPhase::Disarming {
+            self.set_phase(id, SlotPhase::Idle);
+        } else if slot.phase != SlotPhase::Stopping || slot.term != term {
             return; // the ticket was reset while the command ran
         } else if succeeded {
             self.table.get_mut(id).stopped_by_guard = true;
-            self.set_phase(id, Phase::Idle);
-            self.push_report(Report::Stopped { ticket, term });
+            self.set_phase(id, SlotPhase::Idle);
+            self.push_report(GuardReport::Stopped { ticket, term });
         } else {
             self.set_phase(
                 id,
-                Phase::StopFailed { retry_at: now.saturating_add(STOP_RETRY_INTERVAL) },
+                SlotPhase::StopFailed { retry_at: now.saturating_add(STOP_RETRY_INTERVAL) },
             );
-            self.push_report(Report::StopFailed { ticket, term });
+            self.push_report(GuardReport::StopFailed { ticket, term });
         }
         self.earliest_due.stop_at = BootTime(0); // rescan to start a queued stop or time a retry
     }
@@ -488,9 +510,12 @@ impl Guard {
     fn handle_dependents_killed(&mut self, ticket: Ticket, term: Term, is_command_running: bool) {
         let Some(id) = self.table.find(ticket) else { return };
         let slot = self.table.get(id);
-        if slot.phase == Phase::ResetRequested && slot.term == term {
+        if slot.phase == SlotPhase::ResetRequested && slot.term == term {
             self.table.get_mut(id).stopped_by_guard = true;
-            self.set_phase(id, if is_command_running { Phase::Disarming } else { Phase::Idle });
+            self.set_phase(
+                id,
+                if is_command_running { SlotPhase::Disarming } else { SlotPhase::Idle },
+            );
         }
     }
 
@@ -507,14 +532,15 @@ impl Guard {
         if now.saturating_add(timeout) > self.earliest_due.deadline {
             self.scan_deadlines(now); // the bound may be stale: recompute before withholding a pet
         }
-        // R14: stop petting early enough for the hardware to fire before the earliest deadline.
+        // Pet only if the watchdog would still fire by the earliest lease deadline (R14 in
+        // docs/protocol.md).
         if self.counts.reset == 0 && now.saturating_add(timeout) <= self.earliest_due.deadline {
             self.push_effect(Effect::PetWatchdog);
         }
     }
 
-    /// Checks every ticket: stops those that are due, resets those that are overdue, and computes
-    /// exact bounds.
+    /// Checks every guarded ticket, and emits the stop commands, cgroup kills and resets that are
+    /// due. Also recomputes `earliest_due` exactly.
     fn scan_deadlines(&mut self, now: BootTime) {
         let mut earliest = NEVER_DUE;
         let mut pinned = NEVER_DUE;
@@ -534,16 +560,18 @@ impl Guard {
                 now
             } else {
                 match slot.phase {
-                    Phase::Armed if now < lease.stop_at => lease.stop_at,
-                    // If the lease was renewed meanwhile, do not retry the stop before it ends.
-                    Phase::StopFailed { retry_at } if now < retry_at.max(lease.stop_at) => {
+                    SlotPhase::Armed if now < lease.stop_at => lease.stop_at,
+                    // If the lease was renewed after the failure, the retry waits for the new
+                    // `stop_at`.
+                    SlotPhase::StopFailed { retry_at } if now < retry_at.max(lease.stop_at) => {
                         retry_at.max(lease.stop_at).min(reset_at)
                     }
-                    Phase::Stopping => reset_at,
+                    SlotPhase::Stopping => reset_at,
                     _ if !has_room => now,
-                    _ if self.running_commands >= MAX_PARALLEL_STOPS => reset_at, // an exit forces a scan
+                    // This stop must wait. The exit of a running command triggers another scan.
+                    _ if self.running_commands >= MAX_PARALLEL_STOPS => reset_at,
                     _ => {
-                        self.set_phase(id, Phase::Stopping);
+                        self.set_phase(id, SlotPhase::Stopping);
                         self.push_effect(Effect::RunStopCommand {
                             ticket: slot.ticket,
                             term: slot.term,
@@ -565,27 +593,27 @@ impl Guard {
                 }
             });
             let bound = Lease { stop_at: wake_at, deadline: lease.deadline };
-            lower_bound_to(&mut earliest, bound);
+            keep_earlier_times(&mut earliest, bound);
             if !slot.follows_renewals {
-                lower_bound_to(&mut pinned, bound);
+                keep_earlier_times(&mut pinned, bound);
             }
         }
         self.earliest_due = earliest;
         self.earliest_pinned_due = pinned;
     }
 
-    fn request_reset(&mut self, id: SlotId, slot: &Slot) {
+    fn request_reset(&mut self, id: SlotId, slot: &TicketSlot) {
         let reason = match slot.phase {
-            Phase::Stopping => ResetReason::StopHung,
-            Phase::StopFailed { .. } => ResetReason::StopFailed,
+            SlotPhase::Stopping => ResetReason::StopHung,
+            SlotPhase::StopFailed { .. } => ResetReason::StopFailed,
             _ => ResetReason::GuardDelayed,
         };
-        self.set_phase(id, Phase::ResetRequested);
+        self.set_phase(id, SlotPhase::ResetRequested);
         self.push_effect(Effect::Reset { ticket: slot.ticket, term: slot.term, reason });
     }
 
     /// The shared lease counts only for an unpinned slot that was armed before the last renewal.
-    fn effective_lease(&self, slot: &Slot) -> Lease {
+    fn effective_lease(&self, slot: &TicketSlot) -> Lease {
         if slot.follows_renewals && self.renewal_count > slot.renewals_at_arming {
             slot.base_lease.extended_to(self.shared_lease)
         } else {
@@ -594,17 +622,17 @@ impl Guard {
     }
 
     /// Also updates the counters, which must always match the phases of the slots.
-    fn set_phase(&mut self, id: SlotId, next: Phase) {
+    fn set_phase(&mut self, id: SlotId, next: SlotPhase) {
         let slot = self.table.get_mut(id);
         let old = std::mem::replace(&mut slot.phase, next);
         for (phase, add) in [(old, false), (next, true)] {
             let (armed, stopping, reset) = match phase {
-                Phase::Idle | Phase::Disarming => (0, 0, 0),
-                Phase::Armed => (1, 0, 0),
-                Phase::Stopping | Phase::StopFailed { .. } => (0, 1, 0),
-                Phase::ResetRequested => (0, 0, 1),
+                SlotPhase::Idle | SlotPhase::Disarming => (0, 0, 0),
+                SlotPhase::Armed => (1, 0, 0),
+                SlotPhase::Stopping | SlotPhase::StopFailed { .. } => (0, 1, 0),
+                SlotPhase::ResetRequested => (0, 0, 1),
             };
-            let running = usize::from(matches!(phase, Phase::Stopping | Phase::Disarming));
+            let running = usize::from(matches!(phase, SlotPhase::Stopping | SlotPhase::Disarming));
             if add {
                 self.counts.armed += armed;
                 self.counts.stopping += stopping;
@@ -623,7 +651,7 @@ impl Guard {
         }
     }
 
-    fn push_report(&mut self, report: Report) {
+    fn push_report(&mut self, report: GuardReport) {
         self.push_effect(Effect::Report(report));
     }
 
@@ -634,7 +662,7 @@ impl Guard {
     }
 }
 
-fn lower_bound_to(bound: &mut Lease, lease: Lease) {
+fn keep_earlier_times(bound: &mut Lease, lease: Lease) {
     bound.stop_at = bound.stop_at.min(lease.stop_at);
     bound.deadline = bound.deadline.min(lease.deadline);
 }

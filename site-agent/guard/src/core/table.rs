@@ -1,13 +1,14 @@
 //! Fixed-capacity table of tickets with a sorted index.
 //!
-//! A slot is never freed, because it remembers the newest term of its ticket (`terms-grow`). When
-//! all slots are taken, the next ticket gets an idle one. Slots are assigned in order, so a large
-//! table touches and locks only the memory that its tickets need.
+//! A disarmed ticket keeps its slot, so that the guard remembers its newest term and can reject
+//! older ones. An idle slot is reused only when the table is full. Slots are assigned in order, so
+//! a large table touches and locks only the memory that its tickets need.
 
 use super::{BootTime, Lease, Term, Ticket};
 use tierce_containment::TicketDirectory;
 
-/// Also indexes the daemon's side tables of stop commands and process groups.
+/// An index into the ticket table, and into the daemon's parallel tables of stop commands and
+/// process groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SlotId(u16);
 
@@ -18,7 +19,7 @@ impl SlotId {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Phase {
+pub enum SlotPhase {
     /// Not guarded; only its term is remembered.
     Idle,
     /// Guarded, with no stop in progress.
@@ -33,7 +34,7 @@ pub enum Phase {
     ResetRequested,
 }
 
-impl Phase {
+impl SlotPhase {
     /// In these phases a dependent may still be running, so the deadline applies.
     pub fn is_guarded(self) -> bool {
         matches!(self, Self::Armed | Self::Stopping | Self::StopFailed { .. })
@@ -61,18 +62,19 @@ impl Phase {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub struct Slot {
+pub struct TicketSlot {
     pub ticket: Ticket,
     /// The highest term seen. Inputs with a lower term are ignored.
     pub term: Term,
-    pub phase: Phase,
-    /// The shared lease may extend this one.
+    pub phase: SlotPhase,
+    /// The ticket's own lease. `Guard::effective_lease` extends it by later site-wide renewals.
     pub(super) base_lease: Lease,
     /// `false` while the ticket is pinned for a forced revoke.
     pub(super) follows_renewals: bool,
-    /// Only renewals after this count extend the slot.
+    /// `Guard::renewal_count` when `base_lease` was set. Only later renewals extend this ticket.
     pub(super) renewals_at_arming: u64,
-    /// Cleared when the ticket is armed again.
+    /// The guard, not the agent, ended the ticket's services. Cleared when the ticket is armed
+    /// again.
     pub(super) stopped_by_guard: bool,
     pub(super) ticket_dir: Option<TicketDirectory>,
     pub(super) next_kill_at: BootTime,
@@ -80,8 +82,9 @@ pub struct Slot {
 
 #[derive(Debug)]
 pub(super) struct TicketTable {
-    slots: Vec<Slot>,
-    /// Sorted by ticket; an insertion moves at most 128 KiB.
+    slots: Vec<TicketSlot>,
+    /// Sorted by ticket, for binary search. A plain vector suffices, because an insertion moves at
+    /// most 128 KiB.
     sorted_index: Vec<(Ticket, SlotId)>,
     capacity: usize,
 }
@@ -101,11 +104,11 @@ impl TicketTable {
         Some(self.sorted_index[position].1)
     }
 
-    pub(super) fn get(&self, id: SlotId) -> &Slot {
+    pub(super) fn get(&self, id: SlotId) -> &TicketSlot {
         &self.slots[id.index()]
     }
 
-    pub(super) fn get_mut(&mut self, id: SlotId) -> &mut Slot {
+    pub(super) fn get_mut(&mut self, id: SlotId) -> &mut TicketSlot {
         &mut self.slots[id.index()]
     }
 
@@ -113,7 +116,7 @@ impl TicketTable {
         (0..self.slots.len()).map(|index| SlotId(index as u16))
     }
 
-    pub(super) fn iter_from(&self, ticket: Ticket) -> impl Iterator<Item = &Slot> + '_ {
+    pub(super) fn iter_from(&self, ticket: Ticket) -> impl Iterator<Item = &TicketSlot> + '_ {
         let start = self.sorted_index.partition_point(|entry| entry.0 < ticket);
         self.sorted_index[start..].iter().map(|entry| self.get(entry.1))
     }
@@ -126,7 +129,7 @@ impl TicketTable {
             self.slots.push(idle_slot(ticket));
             SlotId((self.slots.len() - 1) as u16)
         } else {
-            let idle = self.slots.iter().position(|slot| slot.phase == Phase::Idle)?;
+            let idle = self.slots.iter().position(|slot| slot.phase == SlotPhase::Idle)?;
             let evicted = self.slots[idle].ticket;
             self.sorted_index.retain(|entry| entry.0 != evicted);
             self.slots[idle] = idle_slot(ticket);
@@ -138,11 +141,11 @@ impl TicketTable {
     }
 }
 
-fn idle_slot(ticket: Ticket) -> Slot {
-    Slot {
+fn idle_slot(ticket: Ticket) -> TicketSlot {
+    TicketSlot {
         ticket,
         term: Term(0),
-        phase: Phase::Idle,
+        phase: SlotPhase::Idle,
         base_lease: Lease::default(),
         follows_renewals: true,
         renewals_at_arming: 0,

@@ -63,7 +63,7 @@ fn confirmed_stop_disarms_without_reset() {
         at_ms(750),
         Input::StopCommandExited { ticket: Ticket(1), term: Term(5), succeeded: true },
     );
-    let stopped = Report::Stopped { ticket: Ticket(1), term: Term(5) };
+    let stopped = GuardReport::Stopped { ticket: Ticket(1), term: Term(5) };
     assert_eq!(tick_and_drain(&mut guard, 5000), [Effect::Report(stopped)]);
     assert_eq!(guard.guarded_count(), 0);
 }
@@ -415,12 +415,16 @@ enum Operation {
 fn operation_strategy() -> impl Strategy<Value = Operation> {
     prop_oneof![
         3 => (0..400u64).prop_map(Operation::Wait),
-        3 => (0..6u32, 0..5u64, 0..900u64, 0..500u64)
-            .prop_map(|(ticket, term, stop, slack)| Operation::Arm { ticket, term, stop_in_ms: stop, budget_ms: slack }),
-        3 => (0..900u64, 0..500u64).prop_map(|(stop, slack)| Operation::RenewAll { stop_in_ms: stop, budget_ms: slack }),
+        3 => (0..6u32, 0..5u64, 0..900u64, 0..500u64).prop_map(|(ticket, term, stop, slack)| {
+            Operation::Arm { ticket, term, stop_in_ms: stop, budget_ms: slack }
+        }),
+        3 => (0..900u64, 0..500u64)
+            .prop_map(|(stop, slack)| Operation::RenewAll { stop_in_ms: stop, budget_ms: slack }),
         1 => (0..6u32).prop_map(Operation::Pin),
         1 => (0..6u32, 0..5u64).prop_map(|(ticket, term)| Operation::Disarm { ticket, term }),
-        2 => (0..8usize, any::<bool>()).prop_map(|(nth, succeeded)| Operation::StopCommandExited { command_index: nth, succeeded }),
+        2 => (0..8usize, any::<bool>()).prop_map(|(nth, succeeded)| {
+            Operation::StopCommandExited { command_index: nth, succeeded }
+        }),
         1 => (0..6u32).prop_map(Operation::Killed),
         4 => Just(Operation::Tick),
     ]
@@ -466,14 +470,14 @@ impl ModelHarness {
             Operation::Tick => self.tick_and_check_invariants(),
             Operation::Arm { ticket, term, stop_in_ms: stop, budget_ms: slack } => {
                 let (stop, deadline) = (now + stop, now + stop + slack + 100);
-                let verdict =
+                let outcome =
                     register_and_arm(&mut self.guard, now, ticket, term, lease_ms(stop, deadline));
                 self.guard.set_ticket_dir(Ticket(ticket), TICKET_DIR.filter(|_| ticket < 3));
                 let stopping = self.running_stops.iter().any(|r| r.0 == ticket);
-                assert!(!stopping || verdict != InputOutcome::Accepted, "no-late-stop");
+                assert!(!stopping || outcome != InputOutcome::Accepted, "no-late-stop");
                 let disarmed = stopping && !self.models[&ticket].is_guarded;
                 if disarmed
-                    || !matches!(verdict, InputOutcome::Accepted | InputOutcome::StopInProgress)
+                    || !matches!(outcome, InputOutcome::Accepted | InputOutcome::StopInProgress)
                 {
                     return;
                 }
@@ -520,9 +524,9 @@ impl ModelHarness {
             }
             Operation::Disarm { ticket, term } => {
                 let input = Input::Disarm { ticket: Ticket(ticket), term: Term(term) };
-                let verdict = self.guard.handle_input(at_ms(now), input);
+                let outcome = self.guard.handle_input(at_ms(now), input);
                 if let (InputOutcome::Accepted, Some(model)) =
-                    (verdict, self.models.get_mut(&ticket))
+                    (outcome, self.models.get_mut(&ticket))
                 {
                     assert!(term >= model.term, "terms-grow");
                     model.term = term;
@@ -530,7 +534,7 @@ impl ModelHarness {
                 }
             }
             Operation::StopCommandExited { command_index: nth, succeeded } => {
-                self.finish_stop_command(nth, succeeded)
+                self.finish_stop_command(nth, succeeded);
             }
             Operation::Killed(ticket) => {
                 if let Some(term) = self.pending_resets.remove(&ticket) {
@@ -622,7 +626,7 @@ proptest! {
         for step in steps {
             world.apply(step);
         }
-        // Liveness: left alone, everything ends stopped or reset before its deadline.
+        // Without further renewals, every ticket must be stopped or reset before its deadline.
         for _ in 0..400 {
             world.now_ms += 10;
             world.tick_and_check_invariants();

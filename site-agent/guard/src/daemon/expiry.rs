@@ -1,9 +1,10 @@
-//! Escalation when a stop command has not succeeded in time: cgroup kill, then last resort (C4).
+//! Escalates when a stop command has not succeeded in time: first kills the ticket's cgroups, then
+//! takes the last resort (rule C4 in docs/safety.md).
 
 use tierce_containment::TicketDirectory;
 
 use super::Daemon;
-use crate::core::{Input, Report, ResetReason, Term, Ticket};
+use crate::core::{GuardReport, Input, ResetReason, Term, Ticket};
 use crate::last_resort::{ResetOutcome, ResetRequest};
 use crate::limits::MAX_PROCESS_GROUPS;
 use crate::sys::boottime_now;
@@ -20,7 +21,8 @@ impl Daemon {
         }
     }
 
-    /// Called at D − W. The cgroup check never blocks, so it cannot delay the last resort.
+    /// Takes the last resort, unless empty cgroups prove that the ticket's services have stopped.
+    /// That check never blocks, so it cannot delay the last resort.
     pub(super) fn handle_lease_expiry(&mut self, ticket: Ticket, term: Term, reason: ResetReason) {
         let directory = self.guard.ticket_dir(ticket);
         let is_command_running = self.stop_runner.mark_overdue(ticket);
@@ -29,7 +31,7 @@ impl Daemon {
                 "lease ended with no process left",
                 format_args!("cgroups-empty ticket={} term={}", ticket.0, term.0),
             );
-            self.handle_report(Report::Stopped { ticket, term });
+            self.handle_report(GuardReport::Stopped { ticket, term });
             true
         } else {
             self.take_last_resort(ticket, term, reason)
@@ -40,7 +42,8 @@ impl Daemon {
                 Input::DependentsKilled { ticket, term, is_command_running },
             );
         }
-        // After a kill of its resources, the command can still unmount their file systems.
+        // Spare the stop command only if the ticket has cgroups and its services are gone, because
+        // the command can then still unmount their file systems.
         if !has_stopped || directory.is_none() {
             self.stop_runner.kill_overdue(ticket);
         }

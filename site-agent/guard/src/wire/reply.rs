@@ -1,8 +1,8 @@
 //! Decodes the guard's replies, for its clients.
 
 use super::{
-    Ack, AckCode, Entries, EventKind, Header, Reader, Reply, SbdStatus, Status, TicketListEntry,
-    WireError, decode_header,
+    Ack, AckCode, Entries, EventKind, Header, PacketReader, Reply, SbdStatus, Status,
+    TicketListEntry, WireError, decode_header,
 };
 use crate::core::{Term, Ticket};
 use crate::limits::MAX_BATCH_ENTRIES;
@@ -21,7 +21,7 @@ impl Reply {
         if reader.0.is_empty() { Ok(reply) } else { Err(WireError::Malformed(kind)) }
     }
 
-    fn decode_body(kind: u8, count: u8, seq: u32, reader: &mut Reader<'_>) -> Option<Self> {
+    fn decode_body(kind: u8, count: u8, seq: u32, reader: &mut PacketReader<'_>) -> Option<Self> {
         Some(match kind {
             128 => {
                 let code = u16::from_le_bytes(reader.read_array()?);

@@ -149,7 +149,7 @@ fn fuzzed_requests_decode_within_limits_or_fail() {
                 Request::Arm(entries) => assert_eq!(entries.iter().count(), count),
                 Request::Disarm(entries) => assert_eq!(entries.iter().count(), count),
                 Request::SetProcessGroups { groups, .. } => {
-                    assert_eq!(groups.iter().count(), count)
+                    assert_eq!(groups.iter().count(), count);
                 }
                 Request::SetStopCommand { argv, .. } => {
                     assert!(argv.len() <= MAX_COMMAND_BYTES && argv.first() == Some(&b'/'));

@@ -20,7 +20,8 @@ pub(super) struct DataLoss {
     pub(super) write_count: usize,
     /// WAL distance from the last surviving write to the last lost one.
     pub(super) bytes: u64,
-    /// The successor's last estimate before it took over, or 0 if there was none.
+    /// The loss that the new primary's site last predicted before it took over, or 0 if there was
+    /// no prediction.
     pub(super) estimated_bytes: u64,
 }
 
@@ -51,7 +52,8 @@ pub(super) fn find_losses(
         let (first, last) = (lost.first()?, lost.last()?);
         let before =
             kept.iter().rfind(|w| w.timeline == *timeline && w.wal_offset < first.wal_offset);
-        // No loss is allowed if the same site starts the next timeline.
+        // If the same site starts the next timeline, no failover happened and nothing may be lost.
+        // No estimate applies then, so `estimated_bytes` is 0.
         let next = first_writes.range(timeline + 1..).next().filter(|(_, w)| w.site != first.site);
         let estimates = next.and_then(|(_, next)| {
             estimates.iter().rfind(|estimates| {

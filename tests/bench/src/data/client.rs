@@ -1,8 +1,9 @@
 //! Load generator: a client at each site inserts numbered rows and records the acknowledged ones.
 //!
 //! The client implements PostgreSQL's wire protocol in this process, for two reasons. It must see
-//! warnings, which mark a commit as unacknowledged. It must also outlive the simulated machine, or
-//! a power loss would destroy its latest records.
+//! warnings, because a commit with a warning may not be replicated and so does not count as
+//! acknowledged. It must also outlive the simulated machine, or a power loss would destroy its
+//! latest records.
 //!
 //! The main client uses a Unix socket, so only the server's exit stops it. An optional second
 //! client per site uses the service address like an application, and is also blocked by the gate.
@@ -30,7 +31,8 @@ const SOCKET_NAME: &str = "pg/.s.PGSQL.5432";
 /// The floating address that follows the ticket, in runs that configure one.
 pub(super) const SERVICE_ADDRESS: SocketAddrV4 =
     SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 54), 5432);
-/// Needed because a closed gate sends no TCP reset. Longer than any injected freeze.
+/// A closed gate sends no TCP reset, so a service client would hang without this timeout. It
+/// exceeds the longest injected freeze, so that a connection survives one.
 const READ_TIMEOUT: Duration = Duration::from_secs(8);
 /// The timeline ID is the first eight hex digits of the current WAL file name.
 const TIMELINE_SQL: &str = "('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int";
@@ -42,7 +44,7 @@ pub(super) struct AckedWrite {
     pub(super) key: u64,
     pub(super) site: usize,
     pub(super) timeline: u64,
-    /// The end of the log when the row was inserted.
+    /// The position in PostgreSQL's write-ahead log, in bytes, just after the row was inserted.
     pub(super) wal_offset: u64,
     pub(super) sent_at: MonoTime,
     pub(super) acked_at: MonoTime,
@@ -189,7 +191,7 @@ impl Clients {
     }
 }
 
-/// Inserts rows over the local socket. Each write also puts 3 kB into the log.
+/// Inserts rows over the local socket. Each write also puts 3 kB into the WAL.
 fn run_local_client(
     site: usize,
     namespace: &Namespace,
@@ -212,7 +214,8 @@ fn run_local_client(
     Ok(())
 }
 
-/// Commits WAL records but no rows, because the loss check needs rows committed in key order.
+/// Commits over the service address. It emits only WAL messages and inserts no rows, because the
+/// loss check needs rows to be committed in key order, which a second inserting client would break.
 fn run_service_client(
     site: usize,
     namespace: &Namespace,

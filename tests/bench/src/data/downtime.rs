@@ -11,16 +11,18 @@ use tierce_rig::{MonoTime, Random};
 
 use super::checker::{find_losses, find_split_brain_writes};
 use super::client::{AckedWrite, Clients, poll_until};
-use super::patroni::{DEFAULT_TIMING, MIN_TIMING, Patroni, Timing};
+use super::patroni::{DEFAULT_TIMING, MIN_TIMING, Patroni, PatroniTiming};
 use super::under_tierce::{TiercePostgres, postgres_store};
 use crate::table::{Table, quantile, to_ms};
 use crate::testbed::Testbed;
 
-/// The takeover limit is T, plus PostgreSQL's own promotion time, plus this margin.
+/// A takeover may last the promise duration T, plus PostgreSQL's own promotion time, plus this
+/// margin.
 const TAKEOVER_MARGIN_MS: f64 = 300.0;
 /// Limit for the former primary to become a standby again.
 pub(super) const MAX_REJOIN_MS: f64 = 10_000.0;
-/// Long enough for a restarted voter to vote again before the next run (R2).
+/// The minimum pause before each run. A restarted voter must wait before it votes for a takeover
+/// (rule R2), and that wait must not be part of the next measurement.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// A failover manager that runs PostgreSQL at two sites: Tierce or Patroni.
@@ -135,7 +137,7 @@ pub(super) fn run(
         promise,
         TiercePostgres::last_promotion_ms,
     )?;
-    let measure_patroni = |timing @ [_, loop_wait, _]: Timing| {
+    let measure_patroni = |timing @ [_, loop_wait, _]: PatroniTiming| {
         if !with_peer {
             return Ok(DowntimeResults::default());
         }

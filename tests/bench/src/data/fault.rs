@@ -86,7 +86,8 @@ impl Fault {
             _ => ARBITRATOR,
         };
         let start_offset = random.duration_up_to(promise);
-        // A full disk hurts only when the server needs the next segment of its log.
+        // A full disk lasts longer than other faults, because PostgreSQL notices it only when it
+        // needs the next WAL segment.
         let min_duration = if kind == FaultKind::DiskFull { promise * 2 } else { promise / 4 };
         let end_offset = start_offset + min_duration + random.duration_up_to(promise * 2);
         Self { kind, member, start_offset, end_offset, variation: random.fraction() }

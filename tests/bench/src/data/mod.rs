@@ -30,7 +30,7 @@ pub(crate) struct Options {
     report: ReportOptions,
     /// Run only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<Part>,
+    only: Vec<BenchmarkPart>,
     /// Number of planned moves, and of power losses.
     #[arg(long, default_value_t = 5)]
     runs: usize,
@@ -55,7 +55,7 @@ pub(crate) struct Options {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Part {
+enum BenchmarkPart {
     /// Measure downtime in planned moves and power losses, compared with Patroni.
     Times,
     /// Verify that the checks detect lost writes and a split brain.
@@ -77,13 +77,14 @@ pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
         eprintln!("skipping the comparison: patroni or etcd is not installed, or --no-peer");
     }
     let (mut table, mut has_failed) = (Table::with_peer("patroni"), false);
-    let is_selected = |part: &&Part| options.only.is_empty() || options.only.contains(part);
-    for part in Part::value_variants().iter().filter(is_selected) {
+    let is_selected =
+        |part: &&BenchmarkPart| options.only.is_empty() || options.only.contains(part);
+    for part in BenchmarkPart::value_variants().iter().filter(is_selected) {
         let result = match part {
-            Part::Times => downtime::run(&testbed, options.runs, with_peer, &mut table),
-            Part::Canary => nemesis::run_canary(&testbed, &mut table),
-            Part::Sync => nemesis::run(&testbed, options, ("sync", "0"), &mut table),
-            Part::Async => {
+            BenchmarkPart::Times => downtime::run(&testbed, options.runs, with_peer, &mut table),
+            BenchmarkPart::Canary => nemesis::run_canary(&testbed, &mut table),
+            BenchmarkPart::Sync => nemesis::run(&testbed, options, ("sync", "0"), &mut table),
+            BenchmarkPart::Async => {
                 nemesis::run(&testbed, options, ("async", nemesis::ASYNC_MAX_LOSS), &mut table)
             }
         };

@@ -74,13 +74,14 @@ impl NemesisFixture {
         let clock = |site: usize| FakeWallClock::new(dir.path().join(MEMBER_NAMES[site]));
         let clocks = [clock(PARIS)?, clock(ROME)?];
         write_faketime_wrappers(&clocks[PARIS], dir.path())?;
-        // Each promotion copies a segment of the log, and each rewind all of them. With segments
-        // of 16 MB, a promotion every few seconds would fill the disks.
+        // Use 1 MB WAL segments, because each promotion copies one segment and each rewind copies
+        // all. With the default of 16 MB, frequent promotions would fill the test disks.
         let programs = dir.path().display();
         let params = format!(", wal-keep-size = \"16MB\", programs = \"{programs}\"");
         let store =
             postgres_store().with_env("INITDB", "--wal-segsize=1").with_env("PARAMS", &params);
-        // Spare segments would carry the server through a full disk.
+        // Keep few spare WAL segments, or the server would write into those and never notice a
+        // `DiskFull` fault.
         let store = store.with_env("SETTING", "min_wal_size=2MB");
         let store = store.with_env("SERVICE", &SERVICE_ADDRESS.ip().to_string());
         let options = testbed.one_ticket_options("unused");
@@ -96,7 +97,8 @@ impl NemesisFixture {
         let (estimate_tx, estimate_rx) = mpsc::channel();
         for site in [ROME, PARIS] {
             wait_for_replication(&mut database, &clients)?;
-            database.0.run_shell(site, "sync -f \"$DATA\"")?; // the set-up must survive a loss of power
+            // Flush the initial data to disk, so that it survives an injected power loss.
+            database.0.run_shell(site, "sync -f \"$DATA\"")?;
             database.0.cluster.set_environment(site, clocks[site].environment());
             database.0.cluster.restart_daemon(site)?;
             let (socket, estimate_tx) =
@@ -143,7 +145,8 @@ impl NemesisFixture {
         stats.rejoin_ms.extend((last.site != self.last_checked_write.site).then_some(rejoin_ms));
         self.check_writes(last, keys, thawed, stats);
         stats.failed_starts += usize::from(self.database.clear_failed_start());
-        // Tierce never deletes its backups of a copy, and the test disks are small.
+        // Delete the backups that Tierce has made of the data directory. Tierce never deletes them,
+        // and they would fill the small test disks.
         for site in [PARIS, ROME] {
             self.database.0.run_shell(site, "rm -rf \"$DATA\".saved-*")?;
         }
@@ -192,7 +195,9 @@ impl NemesisFixture {
         let is_new = |write: &AckedWrite| write.key > self.last_checked_write.key;
         stats.acked_writes += writes.iter().filter(|write| is_new(write)).count();
 
-        // A frozen guard cannot stop its primary, so it is allowed one lease time after the thaw.
+        // A guard that was frozen with its machine could not stop the old primary in time. So stale
+        // writes within one promise duration after the thaw are reported separately, not as split
+        // brain.
         let since_thaw = |write: &AckedWrite| {
             let since = write.acked_at.ms_since(thawed[write.site]?);
             (0.0..to_ms(LEASE.promise)).contains(&since).then_some(since)
@@ -218,7 +223,8 @@ impl NemesisFixture {
         self.last_checked_write = last;
     }
 
-    /// There is no grace period after a thaw, because the gate closes even while the guard is
+    /// Counts split-brain writes made through the service address. Unlike local writes, none is
+    /// excused after a machine thaws, because the kernel closes the gate even while the guard is
     /// frozen.
     fn check_service_writes(&self, all_writes: &[AckedWrite], stats: &mut NemesisStats) {
         let writes = self.clients.take_service_writes();
@@ -246,8 +252,8 @@ impl NemesisFixture {
     }
 }
 
-/// The driver runs with a cleared environment, so a `pg_ctl` wrapper has to pass the site's fake
-/// clock to the server.
+/// Tierce's PostgreSQL driver runs with a cleared environment, so a `pg_ctl` wrapper has to pass
+/// the site's fake clock to the server.
 fn write_faketime_wrappers(clock: &FakeWallClock, dir: &Path) -> anyhow::Result<()> {
     let settings = clock.environment().into_iter();
     let settings: Vec<_> = settings.map(|(k, v)| format!("{k}={}", v.display())).collect();
@@ -295,7 +301,7 @@ pub(super) fn run(
     };
     let (mut random, mut unused_kinds, started_at) =
         (testbed.seeded_rng(3), Vec::new(), Instant::now());
-    let mut lab = NemesisFixture::start(testbed, max_loss, true)?;
+    let mut fixture = NemesisFixture::start(testbed, max_loss, true)?;
     let count = |stats: &NemesisStats| stats.fault_counts.values().sum::<usize>();
     let count_violations = |t: &NemesisStats| {
         let slow = t.rejoin_ms.iter().filter(|ms| **ms > MAX_REJOIN_MS).count();
@@ -318,24 +324,24 @@ pub(super) fn run(
             unused_kinds.swap_remove((random.fraction() * unused_kinds.len() as f64) as usize);
         let random_kind = kinds[(random.fraction() * kinds.len() as f64) as usize];
         let [first, second] = [next_kind, random_kind].map(|kind| {
-            Fault::random(kind, &mut random, lab.last_checked_write.site, LEASE.promise)
+            Fault::random(kind, &mut random, fixture.last_checked_write.site, LEASE.promise)
         });
         let second = second.delayed_after(&first, random.duration_up_to(first.end_offset));
         let second = random.chance(SECOND_FAULT_PROBABILITY).then_some(second);
         let faults: Vec<_> = [first].into_iter().chain(second).collect();
         for fault in &faults {
             *stats.fault_counts.entry(fault.kind).or_default() += 1;
-            let (n, primary) = (count(&stats), MEMBER_NAMES[lab.last_checked_write.site]);
+            let (n, primary) = (count(&stats), MEMBER_NAMES[fixture.last_checked_write.site]);
             eprintln!("  {n} at {:.0?}, primary {primary}: {fault}", started_at.elapsed());
         }
         let before = count_violations(&stats);
-        let recovered = lab.run_round(&faults, &mut stats)?;
+        let recovered = fixture.run_round(&faults, &mut stats)?;
         if count_violations(&stats) > before {
-            eprintln!("    the logs are in {}", lab.preserve_logs()?.display());
+            eprintln!("    the logs are in {}", fixture.preserve_logs()?.display());
         }
         if !recovered {
-            drop(lab);
-            lab = NemesisFixture::start(testbed, max_loss, true)?;
+            drop(fixture);
+            fixture = NemesisFixture::start(testbed, max_loss, true)?;
         }
     }
     anyhow::ensure!(stats.service_writes > 0, "no write has reached the service address");
@@ -392,9 +398,9 @@ fn add_result_rows(name: &str, synchronous: bool, stats: &NemesisStats, table: &
 /// brain, and the gate must still protect clients of the service address.
 pub(super) fn run_canary(testbed: &Testbed, table: &mut Table) -> anyhow::Result<()> {
     eprintln!("== canary: the primary has no guard, and its agent is killed");
-    let (mut lab, mut stats) =
+    let (mut fixture, mut stats) =
         (NemesisFixture::start(testbed, ASYNC_MAX_LOSS, false)?, NemesisStats::default());
-    let (member, start_offset) = (lab.last_checked_write.site, LEASE.promise);
+    let (member, start_offset) = (fixture.last_checked_write.site, LEASE.promise);
     let fault = Fault {
         kind: FaultKind::KillAgent,
         member,
@@ -402,7 +408,7 @@ pub(super) fn run_canary(testbed: &Testbed, table: &mut Table) -> anyhow::Result
         end_offset: 8 * start_offset,
         variation: 0.0,
     };
-    lab.run_round(&[fault], &mut stats)?;
+    fixture.run_round(&[fault], &mut stats)?;
     let detections =
         [stats.lost_write_count(), stats.count_losses_over_estimate(), stats.split_brain_writes];
     let undetected = detections.iter().filter(|count| **count == 0).count();

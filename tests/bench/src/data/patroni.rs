@@ -16,10 +16,10 @@ use super::downtime::PostgresCluster;
 use crate::testbed::Testbed;
 
 /// `ttl`, `loop_wait` and `retry_timeout` in seconds.
-pub(super) type Timing = [u32; 3];
-pub(super) const DEFAULT_TIMING: Timing = [30, 10, 10];
+pub(super) type PatroniTiming = [u32; 3];
+pub(super) const DEFAULT_TIMING: PatroniTiming = [30, 10, 10];
 /// The lowest values that Patroni's manual allows.
-pub(super) const MIN_TIMING: Timing = [20, 1, 3];
+pub(super) const MIN_TIMING: PatroniTiming = [20, 1, 3];
 
 pub(super) struct Patroni {
     // Field order is drop order: processes, then machines, then the network and the files.
@@ -34,7 +34,7 @@ impl Patroni {
         ["/usr/bin/patroni", "/usr/bin/etcd"].iter().all(|program| Path::new(program).exists())
     }
 
-    pub(super) fn start(testbed: &Testbed, timing: Timing) -> anyhow::Result<Self> {
+    pub(super) fn start(testbed: &Testbed, timing: PatroniTiming) -> anyhow::Result<Self> {
         let net =
             VirtualNetwork::new(3, &LinkRule::delayed(testbed.host_info.link_delay), testbed.seed)?;
         let (tool, dir) = (Programs::locate()?.rig_tool_path()?, create_temp_dir("patroni-")?);
@@ -53,7 +53,7 @@ impl Patroni {
         self.dir.path().join(MEMBER_NAMES[member]).with_extension(extension)
     }
 
-    fn build_config(&self, site: usize, timing: Timing) -> anyhow::Result<Value> {
+    fn build_config(&self, site: usize, timing: PatroniTiming) -> anyhow::Result<Value> {
         let [ttl, loop_wait, retry_timeout] = timing;
         let versions = fs::read_dir("/usr/lib/postgresql")?.flatten().map(|entry| entry.path());
         let programs = versions.max().context("PostgreSQL is not installed")?.join("bin");

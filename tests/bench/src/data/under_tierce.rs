@@ -1,4 +1,5 @@
-//! PostgreSQL under Tierce, with the driver `postgresql`.
+//! Runs PostgreSQL at two sites under Tierce's `postgresql` data driver, as the benchmark's
+//! counterpart to the Patroni cluster.
 
 use std::path::Path;
 

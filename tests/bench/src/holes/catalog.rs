@@ -7,7 +7,8 @@ use tierce_rig::booth;
 use super::runner::{BoothLab, TierceLab};
 use super::{clocks, faults, operators, restarts, spoofing, writes};
 
-/// Takes the index of the holder, and returns evidence that the fault took effect.
+/// Takes the member index of the holder. Returns a note for the report, which shows that the fault
+/// took effect.
 pub(crate) type TierceScenarioFn = fn(&mut TierceLab, usize) -> anyhow::Result<String>;
 /// Returns the time for which both booth sites held the ticket.
 pub(crate) type BoothScenarioFn = fn(&mut BoothLab) -> anyhow::Result<Duration>;
@@ -23,7 +24,8 @@ pub(crate) enum LeaseLength {
 pub(crate) enum BoothScenario {
     /// The first function builds booth's options from a seed.
     Runnable(fn(u64) -> booth::Options, BoothScenarioFn),
-    /// Holds the reason, which is printed in the table.
+    /// The scenario cannot be run against booth, for the given reason, which is printed in the
+    /// table.
     NotApplicable(&'static str),
 }
 
@@ -35,31 +37,31 @@ pub(crate) struct Scenario {
     pub(crate) name: &'static str,
     pub(crate) description: &'static str,
     /// The rules that protect Tierce in this scenario, as printed in the table.
-    pub(crate) protection: &'static str,
+    pub(crate) protecting_rules: &'static str,
     pub(crate) lease_length: LeaseLength,
     pub(crate) run_tierce: TierceScenarioFn,
     pub(crate) booth: BoothScenario,
 }
 
-fn one_second_lease(seed: u64) -> booth::Options {
+fn options_with_1s_lease(seed: u64) -> booth::Options {
     booth::Options::with_1s_lease(seed)
 }
 
 /// Long enough for the lease to outlast the restart of two members.
-fn four_second_lease(seed: u64) -> booth::Options {
+fn options_with_4s_lease(seed: u64) -> booth::Options {
     booth::Options {
         expire: Duration::from_secs(4),
         timeout: Duration::from_millis(200),
-        ..one_second_lease(seed)
+        ..options_with_1s_lease(seed)
     }
 }
 
-fn with_attacker(seed: u64) -> booth::Options {
-    booth::Options { has_outsider: true, ..one_second_lease(seed) }
+fn options_with_attacker(seed: u64) -> booth::Options {
+    booth::Options { has_outsider: true, ..options_with_1s_lease(seed) }
 }
 
 /// Site 0 has a timeout of a whole second, while the other members have 1,001 ms.
-fn with_mismatched_timeouts(seed: u64) -> booth::Options {
+fn options_with_mismatched_timeouts(seed: u64) -> booth::Options {
     let odd_timeout = Some((0, Duration::from_secs(1)));
     let timeout = Duration::from_millis(1_001);
     booth::Options {
@@ -69,8 +71,11 @@ fn with_mismatched_timeouts(seed: u64) -> booth::Options {
     }
 }
 
-fn with_default_acquire_after(seed: u64) -> booth::Options {
-    booth::Options { ticket_defaults: "  acquire-after=10".to_owned(), ..one_second_lease(seed) }
+fn options_with_default_acquire_after(seed: u64) -> booth::Options {
+    booth::Options {
+        ticket_defaults: "  acquire-after=10".to_owned(),
+        ..options_with_1s_lease(seed)
+    }
 }
 
 const NO_JOURNAL_REASON: &str =
@@ -82,28 +87,28 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
         name: "lost-updates",
         description: "the voters are told of a renewal and the holder is not, or the other way \
              round; then the holder is cut off",
-        protection: "R12: a lease counts from the sending of the renewal, for a majority that \
-                answered; R1: a voter counts from receipt",
+        protecting_rules: "R12: a lease counts from the sending of the renewal, for a \
+             majority that answered; R1: a voter counts from receipt",
         lease_length: LeaseLength::OneSecond,
         run_tierce: faults::drop_renewal_responses,
-        booth: BoothScenario::Runnable(one_second_lease, faults::booth_drop_updates),
+        booth: BoothScenario::Runnable(options_with_1s_lease, faults::booth_drop_updates),
     },
     Scenario {
         hole_number: 2,
         name: "old-answers",
         description: "the holder is cut off, for Tierce in one direction; old responses are \
              replayed to it; for Tierce, datagrams are also duplicated and delayed by up to 200 ms",
-        protection: "R1, R12: an answer names the renewal that it answers; QUIC drops a packet \
-             that it has seen",
+        protecting_rules: "R1, R12: an answer names the renewal that it answers; QUIC drops a \
+             packet that it has seen",
         lease_length: LeaseLength::OneSecond,
         run_tierce: spoofing::replay_responses,
-        booth: BoothScenario::Runnable(one_second_lease, spoofing::booth_replay_responses),
+        booth: BoothScenario::Runnable(options_with_1s_lease, spoofing::booth_replay_responses),
     },
     Scenario {
         hole_number: 3,
         name: "whole-seconds",
         description: "T = 10 s, all times whole seconds; the holder is cut off",
-        protection: "I1: nanoseconds everywhere, and the holder's lease is shorter than the \
+        protecting_rules: "I1: nanoseconds everywhere, and the holder's lease is shorter than the \
              voters' by both clocks' errors and the slack",
         lease_length: LeaseLength::TenSeconds,
         run_tierce: clocks::isolate_holder,
@@ -116,56 +121,59 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
         hole_number: 4,
         name: "killed",
         description: "SIGKILL to the holder's daemon, with the network intact",
-        protection: "L2: the guard stops dependents at D - W - B (R14)",
+        protecting_rules: "L2: the guard stops dependents at D - W - B (R14)",
         lease_length: LeaseLength::OneSecond,
         run_tierce: faults::kill_holder,
-        booth: BoothScenario::Runnable(one_second_lease, faults::booth_kill_holder),
+        booth: BoothScenario::Runnable(options_with_1s_lease, faults::booth_kill_holder),
     },
     Scenario {
         hole_number: 4,
         name: "frozen",
         description: "SIGSTOP to the holder's daemon for 1.6 leases",
-        protection: "L2: the guard stops dependents at D - W - B (R14)",
+        protecting_rules: "L2: the guard stops dependents at D - W - B (R14)",
         lease_length: LeaseLength::OneSecond,
         run_tierce: faults::freeze_holder,
-        booth: BoothScenario::Runnable(one_second_lease, faults::booth_freeze_holder),
+        booth: BoothScenario::Runnable(options_with_1s_lease, faults::booth_freeze_holder),
     },
     Scenario {
         hole_number: 5,
         name: "restart-in-minority",
         description: "the holder is cut off, and its daemon killed and started again",
-        protection: "R12, R13: no lease outlives the process that has it; R17: what runs is \
+        protecting_rules: "R12, R13: no lease outlives the process that has it; R17: what runs is \
              adopted or stopped",
         lease_length: LeaseLength::OneSecond,
         run_tierce: faults::restart_isolated_holder,
-        booth: BoothScenario::Runnable(one_second_lease, faults::booth_restart_isolated_holder),
+        booth: BoothScenario::Runnable(
+            options_with_1s_lease,
+            faults::booth_restart_isolated_holder,
+        ),
     },
     Scenario {
         hole_number: 6,
         name: "stop-fails",
         description: "the holder is cut off, and the stop action of its service fails",
-        protection: "R14, L2: the guard ends what still runs at D - W, whatever the stop action \
-             returned",
+        protecting_rules: "R14, L2: the guard ends what still runs at D - W, whatever the stop \
+             action returned",
         lease_length: LeaseLength::OneSecond,
         run_tierce: writes::inject_failing_stop,
-        booth: BoothScenario::Runnable(one_second_lease, writes::booth_fail_writes),
+        booth: BoothScenario::Runnable(options_with_1s_lease, writes::booth_fail_writes),
     },
     Scenario {
         hole_number: 6,
         name: "stop-hangs",
         description: "the stop action hangs: for Tierce with the holder cut off, for booth for 3 s \
              per call with the network intact",
-        protection: "R14, L2: the guard ends what still runs at D - W; no action is waited for \
-             in the daemon's loop",
+        protecting_rules: "R14, L2: the guard ends what still runs at D - W; no action is \
+             waited for in the daemon's loop",
         lease_length: LeaseLength::OneSecond,
         run_tierce: writes::inject_hanging_stop,
-        booth: BoothScenario::Runnable(one_second_lease, writes::booth_stall_writes),
+        booth: BoothScenario::Runnable(options_with_1s_lease, writes::booth_stall_writes),
     },
     Scenario {
         hole_number: 6,
         name: "disk-full",
         description: "the holder's disk is full when its next decision is to be written",
-        protection: "R6: a failed write ends the member; L2 stops its dependents in time",
+        protecting_rules: "R6: a failed write ends the member; L2 stops its dependents in time",
         lease_length: LeaseLength::OneSecond,
         run_tierce: writes::fill_holder_disk,
         booth: BoothScenario::NotApplicable(NO_JOURNAL_REASON),
@@ -174,7 +182,7 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
         hole_number: 6,
         name: "disk-hangs",
         description: "every write at the holder hangs, and cannot be interrupted",
-        protection: "R15: no renewal without a journal write that succeeded lately; R14, L2",
+        protecting_rules: "R15: no renewal without a journal write that succeeded lately; R14, L2",
         lease_length: LeaseLength::OneSecond,
         run_tierce: writes::hang_holder_disk,
         booth: BoothScenario::NotApplicable(NO_JOURNAL_REASON),
@@ -185,20 +193,20 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
         description: "the holder is cut off, both others were killed and started again; the \
              ticket is granted there, and again a moment later; for Tierce it is also revoked by \
              force",
-        protection: "R9: granted only when its last session has released it or is expired; R2: a \
-             voter that was started again waits for T",
+        protecting_rules: "R9: granted only when its last session has released it or is expired; \
+             R2: a voter that was started again waits for T",
         lease_length: LeaseLength::OneSecond,
         run_tierce: operators::repeat_grant,
-        booth: BoothScenario::Runnable(four_second_lease, operators::booth_repeat_grant),
+        booth: BoothScenario::Runnable(options_with_4s_lease, operators::booth_repeat_grant),
     },
     Scenario {
         hole_number: 7,
         name: "client-leaves",
         description: "the same, granted once, by a client that is gone before the answer",
-        protection: "R9, R2: nothing about a grant depends on who asked for it",
+        protecting_rules: "R9, R2: nothing about a grant depends on who asked for it",
         lease_length: LeaseLength::OneSecond,
         run_tierce: operators::abandon_grant,
-        booth: BoothScenario::Runnable(four_second_lease, operators::booth_abandon_grant),
+        booth: BoothScenario::Runnable(options_with_4s_lease, operators::booth_abandon_grant),
     },
     Scenario {
         hole_number: 8,
@@ -206,65 +214,71 @@ pub(crate) const SCENARIOS: [Scenario; 18] = [
         description: "an attacker on the network: booth gets one forged datagram; Tierce gets old \
              packets with true addresses, garbage, and a whole agent with another authority's \
              certificate; then the holder is cut off and the attack continues",
-        protection: "mutual TLS with the tenant's own authority; there is no mode without",
+        protecting_rules: "mutual TLS with the tenant's own authority; there is no mode without",
         lease_length: LeaseLength::OneSecond,
         run_tierce: spoofing::forge_packets,
-        booth: BoothScenario::Runnable(with_attacker, spoofing::booth_forge_step_down),
+        booth: BoothScenario::Runnable(options_with_attacker, spoofing::booth_forge_step_down),
     },
     Scenario {
         hole_number: 9,
         name: "unequal-files",
         description: "one site's file has other lease times than the others'; then the holder is \
              cut off",
-        protection: "the ledger's lease times count, and the largest promise is durable (R1); \
-             files are compared by digest and a difference is reported; times without a unit are \
-             refused",
+        protecting_rules: "the ledger's lease times count, and the largest promise is durable \
+             (R1); files are compared by digest and a difference is reported; times without a \
+             unit are refused",
         lease_length: LeaseLength::OneSecond,
         run_tierce: operators::mismatch_configs,
-        booth: BoothScenario::Runnable(with_mismatched_timeouts, operators::booth_mismatch_configs),
+        booth: BoothScenario::Runnable(
+            options_with_mismatched_timeouts,
+            operators::booth_mismatch_configs,
+        ),
     },
     Scenario {
         hole_number: 10,
         name: "arbitrator-forgets",
         description: "the holder is cut off; during the takeover the arbitrator is killed and \
              started again, four times",
-        protection: "R2, R3: votes are durable before anybody hears of them; R4: a voter that was \
-                started waits for T",
+        protecting_rules: "R2, R3: votes are durable before anybody hears of them; R4: a voter \
+             that was started waits for T",
         lease_length: LeaseLength::OneSecond,
         run_tierce: restarts::restart_arbitrator,
-        booth: BoothScenario::Runnable(one_second_lease, restarts::booth_restart_arbitrator),
+        booth: BoothScenario::Runnable(options_with_1s_lease, restarts::booth_restart_arbitrator),
     },
     Scenario {
         hole_number: 11,
         name: "wall-clock",
         description: "the holder is cut off, its wall clock goes back by an hour, its daemon is \
              killed and started again",
-        protection: "wall-clock time decides nothing: CLOCK_BOOTTIME at holders, \
+        protecting_rules: "wall-clock time decides nothing: CLOCK_BOOTTIME at holders, \
              CLOCK_MONOTONIC at voters",
         lease_length: LeaseLength::OneSecond,
         run_tierce: clocks::step_wall_clock,
-        booth: BoothScenario::Runnable(one_second_lease, clocks::booth_step_wall_clock),
+        booth: BoothScenario::Runnable(options_with_1s_lease, clocks::booth_step_wall_clock),
     },
     Scenario {
         hole_number: 12,
         name: "slow-stop",
         description: "a service takes 200 ms to stop; the holder is cut off (booth: \
              acquire-after = 10 s, given for all tickets)",
-        protection: "R14: stopping begins a stop budget before the end; I2 refuses a budget \
+        protecting_rules: "R14: stopping begins a stop budget before the end; I2 refuses a budget \
              that does not fit",
         lease_length: LeaseLength::OneSecond,
         run_tierce: writes::inject_slow_stop,
-        booth: BoothScenario::Runnable(with_default_acquire_after, writes::booth_inject_slow_stop),
+        booth: BoothScenario::Runnable(
+            options_with_default_acquire_after,
+            writes::booth_inject_slow_stop,
+        ),
     },
     Scenario {
         hole_number: 12,
         name: "slower-than-budget",
         description: "the same, but it takes 1.5 s, four times its budget",
-        protection: "R14, L2: at D - W the guard ends what has not stopped",
+        protecting_rules: "R14, L2: at D - W the guard ends what has not stopped",
         lease_length: LeaseLength::OneSecond,
         run_tierce: writes::inject_over_budget_stop,
         booth: BoothScenario::Runnable(
-            with_default_acquire_after,
+            options_with_default_acquire_after,
             writes::booth_inject_over_budget_stop,
         ),
     },

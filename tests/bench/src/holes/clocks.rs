@@ -9,7 +9,8 @@ use tierce_rig::{FakeWallClock, MonoTime, monotonic_from_rfc3339, poll_until};
 use super::runner::{BoothLab, TICKET, TierceLab};
 use crate::fault::{OBSERVATION_TIME, sleep_ms};
 
-/// Time after a takeover in which a stale holder would reveal itself.
+/// How long to keep watching after a takeover, so that an old holder that is still active shows up
+/// as an overlap.
 const OVERLAP_WINDOW: Duration = Duration::from_secs(2);
 const HOUR_SECONDS: i64 = 3_600;
 /// A log timestamp that is off by more than this proves that the fake clock was in effect.
@@ -86,7 +87,8 @@ pub(crate) fn booth_step_wall_clock(lab: &mut BoothLab) -> anyhow::Result<Durati
     lab.booth.set_environment(0, clock.environment());
     lab.reset_and_grant()?;
     lab.booth.net().isolate(0);
-    // Kill the daemon before the step, so that all earlier writes used the correct clock.
+    // Kill the daemon before stepping the clock, so that the ticket state that it leaves behind was
+    // written with the correct time.
     lab.booth.kill_daemon(0);
     clock.set_offset(-HOUR_SECONDS)?;
     lab.booth.start_daemon(0)?;

@@ -85,7 +85,7 @@ fn render_table(outcomes: &[ScenarioOutcome]) -> String {
             },
             gaps[0],
             gaps[1],
-            scenario.protection
+            scenario.protecting_rules
         );
     }
     text

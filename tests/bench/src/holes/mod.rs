@@ -1,4 +1,5 @@
-//! Tests twelve safety holes, through which booth gets two holders, against both booth and Tierce.
+//! Tests both booth and Tierce for twelve known safety holes of booth. A hole is a situation in
+//! which two sites can hold the same ticket at once.
 //!
 //! Tierce's overlap comes from the witness, which records what actually ran. booth's comes from the
 //! grants that its sites wrote. To rule out vacuous passes, a Tierce run counts only if the fault

@@ -100,7 +100,8 @@ pub(crate) fn abandon_grant(lab: &mut TierceLab, holder: usize) -> anyhow::Resul
 }
 
 fn booth_isolate_and_restart_others(lab: &mut BoothLab) -> anyhow::Result<()> {
-    // Right after a renewal, so that most of the lease is left.
+    // Unlike `reset_and_grant`, isolate the holder soon after the grant, so that its lease outlasts
+    // the restarts below.
     lab.booth.reset_and_start()?;
     lab.booth.grant(0, BOOTH_TICKET)?;
     sleep_ms(300);
@@ -137,7 +138,8 @@ pub(crate) fn booth_abandon_grant(lab: &mut BoothLab) -> anyhow::Result<Duration
     Ok(lab.overlap())
 }
 
-/// Six times the lease time of the other members. `SHORTER_LEASE` is half of it.
+/// A profile with six times the lease time of the other members. `SHORTER_LEASE` has half their
+/// lease time.
 const LONGER_LEASE: &str = "profile = \"lan\"\n";
 const SHORTER_LEASE: &str = "profile = \"metro-fast\"\ntiming = { promise = \"500ms\", \
     watchdog = \"50ms\", stop-budget = \"100ms\", renew-every = \"50ms\", rtt-max = \"20ms\", \
@@ -166,7 +168,8 @@ pub(crate) fn mismatch_configs(lab: &mut TierceLab, holder: usize) -> anyhow::Re
         .context("the mismatch was not reported")?;
     cluster.wait_until_formed()?;
     if changed_site == holder {
-        // The graceful restart released the ticket.
+        // The graceful restart released the ticket, so move it back to the site with the changed
+        // file.
         cluster.move_in_background(TICKET, holder)?;
     }
     sleep_ms(1_500);

@@ -8,7 +8,8 @@ use super::runner::{BoothLab, TierceLab};
 use crate::fault::OBSERVATION_TIME;
 
 const RESTART_COUNT: usize = 4;
-/// Spreads the restarts around the takeover of a one-second lease.
+/// The longest random pause before each restart. It spreads the restarts around the takeover, which
+/// happens about one second after the holder is isolated.
 const MAX_RESTART_INTERVAL: Duration = Duration::from_millis(800);
 
 pub(crate) fn restart_arbitrator(lab: &mut TierceLab, holder: usize) -> anyhow::Result<String> {

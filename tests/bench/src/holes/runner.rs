@@ -22,7 +22,8 @@ const MAX_ATTEMPTS: usize = 4;
 pub(crate) struct OverlapSummary {
     /// `None` if a run failed.
     pub(crate) max_overlap: Option<Duration>,
-    /// From the end of service at the old site to its start at the new one.
+    /// The shortest time, over all runs, from the end of service at the old site to its start at
+    /// the new one. Negative if they overlapped.
     pub(crate) min_gap_ms: Option<f64>,
     /// Evidence that the fault took effect in the worst run, or the reason why a run failed.
     pub(crate) note: String,
@@ -57,7 +58,8 @@ pub(crate) struct TierceLab {
     pub(crate) cluster: TwoSiteRig,
     pub(crate) random: Random,
     pub(crate) run_index: usize,
-    /// The holder at `fault_at`. A scenario with a setup phase updates both fields.
+    /// The site that held the ticket at `fault_at`. A scenario that needs a setup phase before its
+    /// fault updates these two fields afterwards.
     pub(crate) holder: usize,
     pub(crate) fault_at: MonoTime,
 }
@@ -190,9 +192,12 @@ impl TierceLab {
             return Err(e)
                 .with_context(|| format!("the cluster did not recover; overlap {overlap:?}"));
         }
-        let lives = self.cluster.witness_runs(TICKET);
-        let gap_ms =
-            handover_gap_ms(&lives[self.holder], &lives[other_site(self.holder)], self.fault_at);
+        let witness_runs = self.cluster.witness_runs(TICKET);
+        let gap_ms = handover_gap_ms(
+            &witness_runs[self.holder],
+            &witness_runs[other_site(self.holder)],
+            self.fault_at,
+        );
         Ok(gap_ms.is_some().then_some(RunResult { overlap, gap_ms, note }))
     }
 

@@ -1,4 +1,4 @@
-//! Holes 2 and 8: replayed and forged datagrams.
+//! Attacks a cluster with replayed and forged datagrams (holes 2 and 8 in docs/evidence/holes.md).
 
 use std::net::UdpSocket;
 use std::process::Command;
@@ -14,7 +14,7 @@ use super::runner::{BOOTH_TICKET, BoothLab, TICKET, TierceLab};
 use crate::fault::{OBSERVATION_TIME, sleep_ms};
 
 const REPLAY_INTERVAL: Duration = Duration::from_millis(50);
-/// In bytes, from empty and truncated headers up to a full packet.
+/// Lengths of the random datagrams in bytes, from empty and truncated headers up to a full packet.
 const GARBAGE_SIZES: [usize; 6] = [0, 1, 21, 48, 1_200, 1_400];
 
 /// Injects `packets` repeatedly for `duration`. Returns the number that the switch accepted.
@@ -55,12 +55,12 @@ pub(crate) fn replay_responses(lab: &mut TierceLab, holder: usize) -> anyhow::Re
         rule.max_reorder_delay = Duration::from_millis(200);
     });
     let replayed = replay_packets(net, &packets, OBSERVATION_TIME, || {});
-    let repeated = (net.switch().total_traffic() - before).duplicated;
+    let duplicated = (net.switch().total_traffic() - before).duplicated;
     anyhow::ensure!(
-        replayed > 0 && repeated > 0,
-        "no replayed or duplicated packets: {replayed}, {repeated}"
+        replayed > 0 && duplicated > 0,
+        "no replayed or duplicated packets: {replayed}, {duplicated}"
     );
-    Ok(format!("{replayed} packets were replayed to the holder, {repeated} were duplicated"))
+    Ok(format!("{replayed} packets were replayed to the holder, {duplicated} were duplicated"))
 }
 
 pub(crate) fn booth_replay_responses(lab: &mut BoothLab) -> anyhow::Result<Duration> {
@@ -83,8 +83,8 @@ struct Attacker {
 }
 
 impl Attacker {
-    /// Uses the second site's configuration, with a certificate from a rogue authority that has the
-    /// tenant's name.
+    /// Starts an agent with the second site's configuration. Its certificate comes from a rogue
+    /// authority that has the same name as the tenant's real one.
     fn new(lab: &TierceLab) -> anyhow::Result<Self> {
         let (cluster, attacker_dir) = (&lab.cluster, lab.cluster.path("stranger"));
         let programs = Programs::locate_checked()?;
@@ -113,7 +113,8 @@ impl Attacker {
         Ok(Self { machine, agent: Some(agent), witness, socket })
     }
 
-    /// Half of the datagrams start like a QUIC long header, as handshake packets do.
+    /// Sends random datagrams to every member. About half of them get the first bits of a QUIC long
+    /// header, so that they resemble handshake packets.
     fn send_garbage(&self, random: &mut Random) {
         for member in 0..=ARBITRATOR {
             for size in GARBAGE_SIZES {
@@ -136,11 +137,14 @@ pub(crate) fn forge_packets(lab: &mut TierceLab, holder: usize) -> anyhow::Resul
     let net = lab.cluster.net();
     let packets = capture_packets(net, 500)?;
     let mut replayed = replay_packets(net, &packets, Duration::from_millis(1_500), || {
-        attacker.send_garbage(&mut random)
+        attacker.send_garbage(&mut random);
     });
     for site in 0..ARBITRATOR {
-        let holds = lab.cluster.holder_seen_by(site, TICKET);
-        anyhow::ensure!(holds == Some(holder), "the ticket moved: {site} reports {holds:?}");
+        let reported_holder = lab.cluster.holder_seen_by(site, TICKET);
+        anyhow::ensure!(
+            reported_holder == Some(holder),
+            "the ticket moved: {site} reports {reported_holder:?}"
+        );
     }
     anyhow::ensure!(
         !lab.cluster.witness(other_site(holder), TICKET).is_running(),

@@ -1,4 +1,5 @@
-//! Holes 6 and 12: stop actions and disk writes that fail, hang or are slow.
+//! Injects stop actions and disk writes that fail, hang or are slow (holes 6 and 12 in
+//! docs/evidence/holes.md).
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,12 +15,12 @@ use super::runner::{BoothLab, TICKET, TierceLab};
 use crate::fault::{LEASE, OBSERVATION_TIME, sleep_ms};
 
 const WRITE_STALL_TIME: Duration = Duration::from_secs(3);
-/// Fits into the stop budget of T = 1 s.
+/// Short enough to fit into the stop budget of the one-second lease that these scenarios use.
 const SLOW_STOP_TIME: Duration = Duration::from_millis(200);
 const OVER_BUDGET_STOP_TIME: Duration = Duration::from_millis(1_500);
 /// The holder's daemon must hit the full disk and exit within this time.
 const DISK_FULL_TIMEOUT: Duration = Duration::from_secs(10);
-const ATTRIBUTE_CHARS: usize = 64;
+const FILLER_ATTRIBUTE_LEN: usize = 64;
 
 /// Fails if the faulty stop action was never invoked, as the run would prove nothing.
 fn isolate_with_faulty_stop(
@@ -54,7 +55,7 @@ pub(crate) fn fill_holder_disk(lab: &mut TierceLab, holder: usize) -> anyhow::Re
     let ended = poll_until(DISK_FULL_TIMEOUT, || {
         let (site, name) =
             (MEMBER_NAMES[other_site(holder)].to_owned(), format!("filler-{decisions}"));
-        let value = Some("x".repeat(ATTRIBUTE_CHARS));
+        let value = Some("x".repeat(FILLER_ATTRIBUTE_LEN));
         let request = ControlOp::SetAttribute { site, ticket: None, name, value };
         decisions += usize::from(cluster.execute_request(other_site(holder), &request).is_ok());
         (!cluster.is_daemon_running(holder)).then_some(())
@@ -76,7 +77,8 @@ pub(crate) fn hang_holder_disk(lab: &mut TierceLab, holder: usize) -> anyhow::Re
     let disk = cluster.disk(holder).context("the holder has no disk of its own")?;
     disk.freeze()?;
     std::thread::sleep(OBSERVATION_TIME + LEASE);
-    // A process blocked in a write cannot be killed until the write completes.
+    // Thaw the disk before returning, because a process that is blocked in a write cannot be killed
+    // until the write completes.
     disk.thaw();
     Ok(format!("writes at {} hung for {:?}", MEMBER_NAMES[holder], OBSERVATION_TIME + LEASE))
 }
@@ -98,7 +100,8 @@ pub(crate) fn booth_stall_writes(lab: &mut BoothLab) -> anyhow::Result<Duration>
     lab.booth.stall_writes(0, WRITE_STALL_TIME)?;
     std::thread::sleep(WRITE_STALL_TIME + OBSERVATION_TIME);
     let overlap = lab.overlap();
-    // A stalled writer keeps the old daemon's port open, which would block the next run.
+    // Let the stalled writers finish, because they keep the old daemon's port open, which would
+    // block the next run.
     lab.booth.stall_writes(0, Duration::ZERO)?;
     std::thread::sleep(WRITE_STALL_TIME);
     Ok(overlap)
@@ -119,7 +122,8 @@ pub(crate) fn inject_over_budget_stop(
     isolate_with_faulty_stop(lab, holder, StopBehavior::Delayed(OVER_BUDGET_STOP_TIME))
 }
 
-/// A stop budget that does not fit into the lease violates I2, and `config check` must say so.
+/// A stop budget that does not fit into the lease violates rule I2 of docs/protocol.md, so `tierce
+/// config check` must fail and cite that rule. Returns a note for the report.
 fn ensure_oversized_budget_rejected(lab: &TierceLab, site: usize) -> anyhow::Result<&'static str> {
     let text = std::fs::read_to_string(lab.cluster.config_path(site)).context("a site's file")?;
     let profile = "profile = \"metro-fast\"\n";

@@ -13,12 +13,13 @@ use super::lab::{Load, NodeContext, RingDaemon, node_address};
 
 const DAEMON_PATH: &str = "/usr/sbin/corosync";
 
-/// `token: 150` is the lowest value that was stable under load. It needs explicit knet ping times:
-/// the defaults scale with the token, and then mark links down every nine seconds.
+/// `token: 150` is the lowest timeout that was stable under load. The knet ping times are set
+/// explicitly, because their defaults shrink with the token timeout and would mark links down every
+/// nine seconds.
 const TUNED_TOTEM_SETTINGS: &str = "  token: 150\n  token_coefficient: 0\n  interface {\n    \
      linknumber: 0\n    knet_ping_interval: 200\n    knet_ping_timeout: 1000\n  }\n";
 
-/// Always encrypted. The other settings are corosync's defaults unless `is_tuned` is set.
+/// Runs corosync with encryption. All timeouts are corosync's defaults unless `is_tuned` is set.
 #[derive(Clone)]
 pub(crate) struct Corosync {
     client_path: PathBuf,
@@ -48,15 +49,15 @@ impl Corosync {
         Self { is_tuned: true, ..self.clone() }
     }
 
-    fn render_config(&self, place: &NodeContext<'_>) -> anyhow::Result<String> {
+    fn render_config(&self, context: &NodeContext<'_>) -> anyhow::Result<String> {
         let mut text = String::from("totem {\n  version: 2\n  cluster_name: bench\n");
         text += "  transport: knet\n  crypto_cipher: aes256\n  crypto_hash: sha256\n";
-        writeln!(text, "  keyfile: {}", place.file_path("authkey").display())?;
+        writeln!(text, "  keyfile: {}", context.file_path("authkey").display())?;
         text += if self.is_tuned { TUNED_TOTEM_SETTINGS } else { "" };
         text += "}\nnodelist {\n";
-        for node in 1..=place.node_count {
+        for node in 1..=context.node_count {
             writeln!(text, "  node {{\n    nodeid: {node}\n    name: node{node}")?;
-            for network in 0..place.network_count {
+            for network in 0..context.network_count {
                 writeln!(text, "    ring{network}_addr: {}", node_address(network, node))?;
             }
             text += "  }\n";
@@ -69,28 +70,32 @@ impl Corosync {
 }
 
 impl RingDaemon for Corosync {
-    fn start(&self, place: &NodeContext<'_>) -> anyhow::Result<Vec<ChildProcess>> {
-        let configuration = place.file_path("conf");
-        std::fs::write(&configuration, self.render_config(place)?)?;
-        std::fs::write(place.file_path("authkey"), [7; 256])?;
-        // Each machine needs private mounts: file names there contain PIDs, which repeat across
-        // machines.
+    fn start(&self, context: &NodeContext<'_>) -> anyhow::Result<Vec<ChildProcess>> {
+        let configuration = context.file_path("conf");
+        std::fs::write(&configuration, self.render_config(context)?)?;
+        std::fs::write(context.file_path("authkey"), [7; 256])?;
+        // Each machine needs its own copy of these directories, because corosync puts PIDs into the
+        // file names, and PIDs repeat across machines.
         let mut mount = Command::new("sh");
         let script = "for d in /dev/shm /var/lib/corosync /var/log/corosync; do \
                        mountpoint -q $d || mount -t tmpfs tmpfs $d; done";
         mount.arg("-c").arg(script);
-        place.machine.run(mount)?;
+        context.machine.run(mount)?;
         let mut daemon = Command::new(DAEMON_PATH);
         daemon.arg("-f").arg("-c").arg(&configuration).current_dir("/");
-        let daemon = place.machine.start_process("corosync", daemon, &place.file_path("log"))?;
+        let daemon =
+            context.machine.start_process("corosync", daemon, &context.file_path("log"))?;
         let mut watch = Command::new(&self.client_path);
         watch.arg("watch");
-        Ok(vec![daemon, place.machine.start_process("the client", watch, &place.view_log_path())?])
+        Ok(vec![
+            daemon,
+            context.machine.start_process("the client", watch, &context.view_log_path())?,
+        ])
     }
 
-    fn run_load(&self, place: &NodeContext<'_>, load: Load) -> anyhow::Result<String> {
+    fn run_load(&self, context: &NodeContext<'_>, load: Load) -> anyhow::Result<String> {
         let mut client = Command::new(&self.client_path);
         client.args(load.to_request().split(' '));
-        Ok(String::from_utf8_lossy(&place.machine.run(client)?.stdout).into_owned())
+        Ok(String::from_utf8_lossy(&context.machine.run(client)?.stdout).into_owned())
     }
 }

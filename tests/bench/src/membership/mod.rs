@@ -2,13 +2,13 @@
 //!
 //! | part | scenario | metric |
 //! |---|---|---|
-//! | `death` | a node loses its power | until all others have a quorate ring of themselves |
+//! | `death` | a node loses its power | until the survivors form a quorate ring |
 //! | `heal` | one of three nodes was cut off, and is back | until all have one ring |
 //! | `path` | two of three nodes lose their link for 10 s | the third's longest delivery time |
 //! | `latency` | 64 octets, one message after another | until the sender has it back |
 //! | `rate` | 1 KiB, at full rate, from one node and from three | time for each message |
 //! | `idle` | nothing | memory and CPU of one daemon |
-//! | `soak` | six programs saturate the CPU | spurious view changes |
+//! | `soak` | busy threads saturate the CPU | spurious view changes |
 //! | `many` | a node of 32 loses its power; Tierce only | as `death` |
 //!
 //! corosync runs with its defaults, including real-time priority, and for `death` also with minimal
@@ -37,7 +37,8 @@ use lab::{Load, RingDaemon, RingSite, TierceDaemon, field_value};
 /// Equal to the token timeout of the tuned corosync.
 const TUNED_TOKEN_TIMEOUT: Duration = Duration::from_millis(150);
 const RING_TIMEOUT: Duration = Duration::from_mins(1);
-/// An idle ring holds its token for a while, so faults are spread at random over this interval.
+/// The pause that lets a ring settle. Faults wait for a further random fraction of this time, so
+/// that they hit the slow token rotation of an idle ring at different points.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 const LINK_CUT_DURATION: Duration = Duration::from_secs(10);
 const FLOOD_DURATION: Duration = Duration::from_secs(3);
@@ -54,7 +55,7 @@ pub(crate) struct Options {
     runs: usize,
     /// Run only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<Part>,
+    only: Vec<MembershipPart>,
     /// Skip the comparison with corosync.
     #[arg(long)]
     no_peer: bool,
@@ -67,7 +68,7 @@ pub(crate) struct Options {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Part {
+enum MembershipPart {
     /// Measure reconfiguration after a node loses power.
     Death,
     /// Measure the merge after an isolated node reconnects.
@@ -99,21 +100,22 @@ pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
     install_signal_cleanup()?;
     let host_info = HostInfo::gather()?;
     eprintln!("{host_info}");
-    let peer = !options.no_peer && Corosync::is_installed();
+    let use_corosync = !options.no_peer && Corosync::is_installed();
     let (runs, soak) = (options.runs, Duration::from_secs(options.soak));
-    let run = MembershipBench {
+    let bench = MembershipBench {
         runs,
         soak_duration: soak,
         busy_threads: options.busy,
-        corosync: peer.then(Corosync::new).transpose()?,
+        corosync: use_corosync.then(Corosync::new).transpose()?,
     };
     let (mut table, mut has_failed) = (Table::with_peer("corosync"), false);
-    let is_selected = |part: &&Part| options.only.is_empty() || options.only.contains(part);
-    for part in Part::value_variants().iter().filter(is_selected) {
+    let is_selected =
+        |part: &&MembershipPart| options.only.is_empty() || options.only.contains(part);
+    for part in MembershipPart::value_variants().iter().filter(is_selected) {
         let name = part.to_possible_value().map_or(String::new(), |v| v.get_name().to_owned());
         eprintln!("== {name}");
         // A failed part fails the run, but the remaining parts are still measured.
-        if let Err(e) = run.run_part(*part, &mut table) {
+        if let Err(e) = bench.run_part(*part, &mut table) {
             eprintln!("error: part {name}: {e:#}");
             table
                 .add_row(format!("{name}.broken"), "-", None, None)
@@ -142,16 +144,16 @@ macro_rules! measure_both {
 }
 
 impl MembershipBench {
-    fn run_part(&self, part: Part, table: &mut Table) -> anyhow::Result<()> {
+    fn run_part(&self, part: MembershipPart, table: &mut Table) -> anyhow::Result<()> {
         match part {
-            Part::Death => self.bench_node_failure(table),
-            Part::Heal => self.bench_partition_heal(table),
-            Part::Path => self.bench_link_cut(table),
-            Part::Latency => self.bench_latency(table),
-            Part::Rate => self.bench_throughput(table),
-            Part::Idle => self.bench_idle_usage(table),
-            Part::Soak => self.bench_cpu_contention(table),
-            Part::Many => self.bench_large_ring(table),
+            MembershipPart::Death => self.bench_node_failure(table),
+            MembershipPart::Heal => self.bench_partition_heal(table),
+            MembershipPart::Path => self.bench_link_cut(table),
+            MembershipPart::Latency => self.bench_latency(table),
+            MembershipPart::Rate => self.bench_throughput(table),
+            MembershipPart::Idle => self.bench_idle_usage(table),
+            MembershipPart::Soak => self.bench_cpu_contention(table),
+            MembershipPart::Many => self.bench_large_ring(table),
         }
     }
 
@@ -319,13 +321,13 @@ fn measure_node_failures<D: RingDaemon>(
         let victim = run % site.node_ids().len() + 1;
         let survivors: Vec<_> =
             site.node_ids().into_iter().filter(|node| *node != victim).collect();
-        let died = site.power_off(victim)?;
-        let ring = site.wait_for_ring(&survivors, died, RING_TIMEOUT);
+        let powered_off_at = site.power_off(victim)?;
+        let ring = site.wait_for_ring(&survivors, powered_off_at, RING_TIMEOUT);
         let ring = ring.with_context(|| format!("no ring without node {victim}"))?;
-        samples.push(ring.ms_since(died));
-        let back = MonoTime::now();
+        samples.push(ring.ms_since(powered_off_at));
+        let powered_on_at = MonoTime::now();
         site.power_on(victim)?;
-        site.wait_for_full_ring(back)?;
+        site.wait_for_full_ring(powered_on_at)?;
     }
     eprintln!("   {samples:.0?}");
     Ok(samples)
@@ -337,7 +339,8 @@ fn measure_merges<D: RingDaemon>(site: &mut RingSite<D>, runs: usize) -> anyhow:
         let cut = MonoTime::now();
         site.set_connected(0, 3, false)?;
         site.wait_for_ring(&[1, 2], cut, RING_TIMEOUT).context("no ring of two")?;
-        // Let node 3 form its own view. That view has no quorum, so it cannot be awaited as a ring.
+        // Give node 3 time to form a view on its own. `wait_for_ring` cannot detect that view,
+        // because it has no quorum.
         std::thread::sleep(SETTLE_TIME * 5);
         sleep_with_jitter();
         let healed = MonoTime::now();
@@ -375,7 +378,8 @@ fn measure_latency<D: RingDaemon>(site: &mut RingSite<D>) -> anyhow::Result<[[f6
     Ok([ping(5_000, Duration::ZERO)?, ping(300, Duration::from_millis(20))?])
 }
 
-/// Matches the priority that corosync gives itself. Senders keep normal priority in both products.
+/// Gives Tierce's membership threads the real-time priority that corosync gives itself. The senders
+/// keep their normal priority in both products.
 fn set_realtime_priority(site: &mut RingSite<TierceDaemon>) -> anyhow::Result<()> {
     for node in site.node_ids() {
         let tasks = format!("/proc/{}/task", site.daemon_process(node).pid());
@@ -413,7 +417,7 @@ fn measure_throughput<D: RingDaemon + Sync>(site: &mut RingSite<D>) -> anyhow::R
     Ok([flood(SENDER_COUNTS[0])?, flood(SENDER_COUNTS[1])?])
 }
 
-/// Averaged over all nodes.
+/// The resource use of one idle daemon, averaged over all nodes.
 #[derive(Clone, Copy)]
 struct IdleUsage {
     rss_mb: f64,

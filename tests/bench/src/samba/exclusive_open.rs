@@ -1,6 +1,6 @@
 //! Detects two simultaneous exclusive opens of one file.
 //!
-//! A holder opens a file through one node and keeps writing a counter to it. When that node
+//! A holder opens a file through one node and keeps writing a timestamp to it. When that node
 //! freezes, a rival tries to open the file through another node. Once the rival succeeds, the
 //! content must not change. This also catches a write that was queued in the frozen node and never
 //! acknowledged.
@@ -17,9 +17,11 @@ use tierce_rig::MonoTime;
 use tierce_rig::samba::{AddressPinger, FileServers, NODES_PER_SITE, SmbClient, public_address};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Each client outlasts the other by this time, which is longer than any freeze.
+/// How long the holder or the rival keeps trying after the other one has finished. It is longer
+/// than any freeze.
 const LINGER_TIME: Duration = Duration::from_secs(10);
-/// Two seconds after the first write, smbd records the time in CTDB. Later writes need no ctdbd.
+/// How long the holder writes before its node may be frozen. smbd records the write time in CTDB
+/// two seconds after the first write; only after that do writes work without ctdbd.
 const WARM_UP_TIME: Duration = Duration::from_secs(3);
 
 /// A file that the rival has opened, with its content at that moment.
@@ -38,11 +40,11 @@ impl FileSnapshot {
 /// State shared by the holder and the rival that test one node.
 #[derive(Default)]
 pub(super) struct ExclusiveOpenProbe {
-    /// Monotonic nanoseconds. Only writes after the warm-up count.
+    /// The time of the holder's last successful write after the warm-up, in monotonic nanoseconds.
     last_write_at: AtomicU64,
-    /// Holds the rival back until the freeze. Earlier attempts would migrate CTDB's record away
-    /// from the holder's node, and the holder would then block on the frozen ctdbd instead of
-    /// writing.
+    /// Set when the freeze begins. If the rival tried to open the file earlier, CTDB would migrate
+    /// the file's record away from the holder's node, and the holder would then block on the frozen
+    /// ctdbd instead of writing.
     pub(super) is_rival_enabled: AtomicBool,
 }
 
@@ -56,11 +58,11 @@ impl ExclusiveOpenProbe {
     /// network namespace of `node`.
     pub(super) fn run(
         &self,
-        (heads, node): (&FileServers, usize),
+        (servers, node): (&FileServers, usize),
         finished: &AtomicBool,
         snapshots: &Sender<FileSnapshot>,
     ) -> tierce_rig::Result<()> {
-        let echo = AddressPinger::new(heads, NODES_PER_SITE)?;
+        let pinger = AddressPinger::new(servers, NODES_PER_SITE)?;
         let should_continue = |other_ended: &OnceLock<Instant>| {
             sleep(POLL_INTERVAL);
             !finished.load(SeqCst) && other_ended.get().is_none_or(|at| at.elapsed() < LINGER_TIME)
@@ -69,7 +71,7 @@ impl ExclusiveOpenProbe {
             while !finished.load(SeqCst) {
                 sleep(POLL_INTERVAL * 4);
                 let name = format!("{node}-{}", MonoTime::now().0);
-                let held = echo
+                let held = pinger
                     .find_holders()
                     .iter()
                     .position(|responders| responders.contains(&node))
@@ -94,18 +96,18 @@ impl ExclusiveOpenProbe {
                 });
                 let wait_for_turn = || {
                     let must_wait = || !self.is_rival_enabled.load(SeqCst) && ended.get().is_none();
-                    // Watch the address too: if it moves, the holder notices only through its
-                    // timeout.
+                    // Also stop waiting if the public address leaves this node, because the holder
+                    // would notice the move only when its write times out.
                     while must_wait()
                         && !finished.load(SeqCst)
-                        && echo.find_holders()[address].contains(&node)
+                        && pinger.find_holders()[address].contains(&node)
                     {
                         sleep(POLL_INTERVAL);
                     }
                     should_continue(&ended)
                 };
                 if retry_exclusive_open((node + 1) % NODES_PER_SITE, &name, wait_for_turn) {
-                    let path = heads.shared_dir().join("data").join(name);
+                    let path = servers.shared_dir().join("data").join(name);
                     let content = std::fs::read(&path).ok();
                     let _ = snapshots.send(FileSnapshot { path, content });
                 }

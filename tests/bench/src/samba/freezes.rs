@@ -21,7 +21,7 @@ const POST_THAW_DELAY: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Copy, Debug)]
 struct Freeze {
-    /// The victim is `(leader + leader_offset) % NODES`.
+    /// The victim is `(leader + leader_offset) % NODES_PER_SITE`.
     leader_offset: usize,
     target: SignalTarget,
     duration: Duration,
@@ -50,7 +50,7 @@ impl Freeze {
     }
 }
 
-/// Summed over all parallel clusters of one kind.
+/// Event counts, summed over all clusters of one variant that run in parallel.
 #[derive(Default)]
 struct FreezeCounters {
     freezes: AtomicUsize,
@@ -97,7 +97,8 @@ pub(super) fn run(options: &Options, table: &mut Table) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Fails unless both detectors fire on stock CTDB, which proves that they work.
+/// Freezes a node of stock CTDB, and fails unless both a duplicate address and a duplicate
+/// exclusive open are detected. This proves that the two detectors work.
 fn run_positive_control() -> anyhow::Result<FreezeCounters> {
     let counters = FreezeCounters::default();
     let freeze = Freeze { leader_offset: 1, target: SignalTarget::Ctdbd, duration: MAX_FREEZE };
@@ -138,9 +139,9 @@ fn apply_freezes(
     mut plan: impl Iterator<Item = Freeze>,
     counters: &FreezeCounters,
 ) -> anyhow::Result<()> {
-    let (heads, finished) = (samba.file_servers(), &AtomicBool::new(false));
-    let (mut echo, probes) = (
-        AddressPinger::new(heads, NODES_PER_SITE)?,
+    let (servers, finished) = (samba.file_servers(), &AtomicBool::new(false));
+    let (mut pinger, probes) = (
+        AddressPinger::new(servers, NODES_PER_SITE)?,
         <[ExclusiveOpenProbe; NODES_PER_SITE]>::default(),
     );
     // For each address, one bit for each node that has answered on it since the freeze began.
@@ -151,10 +152,10 @@ fn apply_freezes(
         threads.spawn(|| {
             let mut had_conflict = false;
             while !finished.load(SeqCst) {
-                let has_conflict = echo.detect_duplicate_address();
+                let has_conflict = pinger.detect_duplicate_address();
                 conflicts.fetch_add(usize::from(has_conflict && !had_conflict), SeqCst);
                 had_conflict = has_conflict;
-                for (bits, nodes) in responders.iter().zip(echo.last_holders()) {
+                for (bits, nodes) in responders.iter().zip(pinger.last_holders()) {
                     bits.fetch_or(nodes.iter().map(|n| 1 << n).sum(), SeqCst);
                 }
             }
@@ -162,7 +163,9 @@ fn apply_freezes(
         for (n, probe) in probes.iter().enumerate() {
             let sender = &sender;
             threads.spawn(move || {
-                heads.pinned_namespace(n).run_inside(|| probe.run((heads, n), finished, sender))
+                servers
+                    .static_arp_namespace(n)
+                    .run_inside(|| probe.run((servers, n), finished, sender))
             });
         }
         let result = plan.try_for_each(|freeze| {

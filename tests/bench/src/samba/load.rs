@@ -9,7 +9,8 @@ use tierce_rig::samba::{CtdbSetup, FileServers, NODES_PER_SITE, SambaCluster};
 use super::Options;
 use crate::table::{Table, quantile};
 
-/// Requests each of 150 locks twice. Prints each response and the microseconds since the fork.
+/// Requests each of 150 locks twice: first while it is free, then while it is held. Prints each
+/// response of the lock helper and its latency in microseconds.
 const LOCK_SCRIPT: &str = r#"ask() {
     begun=${EPOCHREALTIME//[.,]}
     read -r -n 1 -t 5 answer < <(exec "$0" "$1" 2>/dev/null)
@@ -46,7 +47,8 @@ fn spawn_smbtorture(samba: &SambaCluster, node: usize) -> anyhow::Result<Child> 
     command.spawn().context("smbtorture (package samba-testsuite)")
 }
 
-/// smbtorture reports once per second, so there are many values. The last one sums up the run.
+/// Returns the number after each occurrence of `key`. smbtorture prints one report per second, and
+/// a last one that sums up the run.
 fn parse_values<'a>(output: &'a str, key: &'a str) -> impl Iterator<Item = f64> + 'a {
     output.split(key).skip(1).filter_map(|rest| rest.split([',', ']']).next()?.parse().ok())
 }

@@ -29,7 +29,7 @@ pub(crate) struct Options {
     report: ReportOptions,
     /// Run only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<Part>,
+    only: Vec<SambaPart>,
     /// Measure only these kinds of cluster.
     #[arg(long, value_enum, value_delimiter = ',')]
     with: Vec<ClusterVariant>,
@@ -45,14 +45,14 @@ pub(crate) struct Options {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Part {
+enum SambaPart {
     /// Measure the longest outage of a public address after each of five faults.
     Outage,
-    /// smbtorture opens files while the leader loses its power.
+    /// Measure the rate of file opens with smbtorture while the leader loses power.
     Torture,
     /// Measure the response time of the cluster lock.
     Lock,
-    /// The ticket goes to another site, which starts its own CTDB.
+    /// Measure the outage when the ticket goes to another site, which starts its own CTDB.
     Site,
     /// Freeze nodes at random, and check for duplicate addresses and duplicate exclusive opens.
     Freezes,
@@ -73,7 +73,8 @@ impl Options {
         self.with.is_empty() || self.with.contains(&variant)
     }
 
-    /// Starts a fresh cluster of each selected kind. The last argument of `measure` is the leader.
+    /// Calls `measure` on a fresh cluster of each selected variant. Its last argument is the index
+    /// of the node that is CTDB's leader.
     fn measure_each_variant<T>(
         &self,
         measure: impl Fn(&SambaCluster, CtdbSetup, usize) -> anyhow::Result<T>,
@@ -132,18 +133,18 @@ pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
     let host_info = HostInfo::gather()?;
     eprintln!("{host_info}");
     let (mut table, mut has_failed) = (Table::with_peer("ctdb"), false);
-    let is_selected = |part: &&Part| options.only.is_empty() || options.only.contains(part);
-    for part in Part::value_variants().iter().filter(is_selected) {
+    let is_selected = |part: &&SambaPart| options.only.is_empty() || options.only.contains(part);
+    for part in SambaPart::value_variants().iter().filter(is_selected) {
         eprintln!("== {}", cli_name(part));
         let result = match part {
-            Part::Outage => outage::bench_node_faults(options, &mut table),
-            Part::Torture => load::bench_smbtorture(options, &mut table),
-            Part::Lock => load::bench_lock_latency(options, &mut table),
-            Part::Site if options.includes(ClusterVariant::Tierce) => {
+            SambaPart::Outage => outage::bench_node_faults(options, &mut table),
+            SambaPart::Torture => load::bench_smbtorture(options, &mut table),
+            SambaPart::Lock => load::bench_lock_latency(options, &mut table),
+            SambaPart::Site if options.includes(ClusterVariant::Tierce) => {
                 outage::bench_site_change(&mut table)
             }
-            Part::Site => Ok(()),
-            Part::Freezes => freezes::run(options, &mut table),
+            SambaPart::Site => Ok(()),
+            SambaPart::Freezes => freezes::run(options, &mut table),
         };
         if let Err(e) = result {
             eprintln!("error: part {}: {e:#}", cli_name(part));

@@ -17,10 +17,11 @@ use crate::table::{Table, to_ms};
 
 /// A longer outage counts as permanent.
 pub(super) const MAX_OUTAGE: Duration = Duration::from_secs(55);
-/// Also the connect timeout: waiting longer for a lost SYN would inflate each outage.
+/// The time between connection attempts. It is also their timeout, because waiting longer for a
+/// lost SYN would inflate the measured outage.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(100);
 const NEGOTIATE_TIMEOUT: Duration = Duration::from_millis(500);
-/// An outage can start well after the fault.
+/// A client keeps probing for at least this long, because an outage can start well after the fault.
 const MIN_OBSERVATION_TIME: Duration = Duration::from_secs(15);
 
 /// Returns the longest gap between successful SMB negotiations, or `None` for a permanent outage.
@@ -28,26 +29,27 @@ fn measure_address_outage(address: usize) -> Option<Duration> {
     let started_at = Instant::now();
     let (mut last, mut longest) = (started_at, Duration::ZERO);
     while last < started_at + MIN_OBSERVATION_TIME {
-        let dialled = Instant::now();
+        let attempted_at = Instant::now();
         let stream = SmbClient::connect_tcp(public_address(address), CONNECT_INTERVAL);
         if stream.and_then(|stream| SmbClient::negotiate(stream, NEGOTIATE_TIMEOUT)).is_ok() {
             (longest, last) = (longest.max(last.elapsed()), Instant::now());
         } else if last.elapsed() > MAX_OUTAGE {
             return None;
         }
-        sleep(CONNECT_INTERVAL.saturating_sub(dialled.elapsed()));
+        sleep(CONNECT_INTERVAL.saturating_sub(attempted_at.elapsed()));
     }
     Some(longest)
 }
 
 /// Returns the worst outage of any public address, or `None` if one never recovers.
 fn measure_outage_ms(
-    heads: &FileServers,
+    servers: &FileServers,
     fault: impl FnOnce() -> anyhow::Result<()>,
 ) -> anyhow::Result<Option<f64>> {
     scope(|threads| {
         let client = |a| {
-            threads.spawn(move || heads.client_namespace().run_inside(|| measure_address_outage(a)))
+            threads
+                .spawn(move || servers.client_namespace().run_inside(|| measure_address_outage(a)))
         };
         let clients: Vec<_> = (0..NODES_PER_SITE).map(client).collect();
         sleep(Duration::from_secs(1));
@@ -90,17 +92,17 @@ pub(super) fn bench_node_faults(options: &Options, table: &mut Table) -> anyhow:
 
 /// Moves the ticket to the second site, then powers that site off.
 pub(super) fn bench_site_change(table: &mut Table) -> anyhow::Result<()> {
-    let heads = FileServers::new(CtdbSetup::Tierce, 2 * NODES_PER_SITE)?;
-    let plan = MultiNodeOptions {
+    let servers = FileServers::new(CtdbSetup::Tierce, 2 * NODES_PER_SITE)?;
+    let options = MultiNodeOptions {
         tickets: vec!["nas".into()],
         timing_profile: "lan".into(),
         ..MultiNodeOptions::default()
     };
-    let sites = MultiNodeRig::start(&plan)?;
+    let sites = MultiNodeRig::start(&options)?;
     for site in 0..2 {
         for n in site_machines(site) {
             let mut machine = sites.bmc(n).lock_machine();
-            heads.prepare_machine(n, &machine)?;
+            servers.prepare_machine(n, &machine)?;
             FileServers::unplug_when_off(&mut machine);
         }
         let constraint = r#"<rsc_ticket id="tie" rsc="files" ticket="nas" loss-policy="stop"/>"#;
@@ -116,8 +118,8 @@ pub(super) fn bench_site_change(table: &mut Table) -> anyhow::Result<()> {
         )
     };
     poll_until(HEALTHY_TIMEOUT, || send("grant", 0)).with_context(|| failed("the grant"))?;
-    measure_outage_ms(&heads, || Ok(()))?.with_context(|| failed("the first start"))?;
-    let moved = measure_outage_ms(&heads, || {
+    measure_outage_ms(&servers, || Ok(()))?.with_context(|| failed("the first start"))?;
+    let moved = measure_outage_ms(&servers, || {
         send("move", 1).map(drop).with_context(|| failed("the move"))
     })?;
     table
@@ -125,7 +127,7 @@ pub(super) fn bench_site_change(table: &mut Table) -> anyhow::Result<()> {
         .set_limit(to_ms(MAX_OUTAGE))
         .set_note("only has to recover");
     sleep(RECOVERY_COOLDOWN);
-    let lost = measure_outage_ms(&heads, || {
+    let lost = measure_outage_ms(&servers, || {
         Ok(site_machines(1).try_for_each(|n| sites.bmc(n).power_off())?)
     })?;
     table

@@ -92,7 +92,8 @@ fn write_line(xml: &mut String, args: std::fmt::Arguments<'_>) {
     xml.push('\n');
 }
 
-/// Also writes the constraints. Returns the node ID on which each primitive runs.
+/// Appends the resources and their constraints. Returns the ID of the node on which each primitive
+/// runs.
 fn write_resources(
     xml: &mut String,
     nodes: usize,
@@ -115,8 +116,8 @@ fn write_resources(
         write_primitive(xml, i);
         let group = i % groups.max(1);
         let is_colocated = i % 4 == 0 && groups > 0;
-        let place = 1 + if is_colocated { group } else { i } % nodes;
-        placements.push(place);
+        let node_id = 1 + if is_colocated { group } else { i } % nodes;
+        placements.push(node_id);
         let out = &mut constraints;
         if is_colocated {
             write_line(
@@ -136,17 +137,19 @@ fn write_resources(
         } else {
             write_line(
                 out,
-                format_args!(r#"<rsc_location id="p{i}" rsc="r{i}" node="n{place}" score="50"/>"#),
+                format_args!(
+                    r#"<rsc_location id="p{i}" rsc="r{i}" node="n{node_id}" score="50"/>"#
+                ),
             );
         }
     }
     for group in 0..groups {
-        let place = 1 + group % nodes;
+        let node_id = 1 + group % nodes;
         let out = &mut constraints;
         write_line(
             out,
             format_args!(
-                r#"<rsc_location id="l{group}" rsc="g{group}" node="n{place}" score="100"/>"#
+                r#"<rsc_location id="l{group}" rsc="g{group}" node="n{node_id}" score="100"/>"#
             ),
         );
         if group % 4 == 0 {
@@ -197,8 +200,8 @@ fn write_node_state(
         write_line(xml, format_args!(r#"<lrm id="{node}"><lrm_resources>"#));
         let mut history = HistoryWriter { xml, node, last_call_id: 0 };
         history.write_resource("fencer", FENCE_AGENT, node == 1, false);
-        for (i, place) in placements.iter().enumerate() {
-            history.write_resource(&format!("r{i}"), DUMMY_AGENT, *place == node, true);
+        for (i, active_node) in placements.iter().enumerate() {
+            history.write_resource(&format!("r{i}"), DUMMY_AGENT, *active_node == node, true);
         }
         xml.push_str("</lrm_resources></lrm>");
     }

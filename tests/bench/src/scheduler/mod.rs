@@ -27,7 +27,7 @@ fn fixed_now() -> Moment {
     Moment::from_epoch(1_700_000_000, 0).expect("the timestamp is in range")
 }
 
-const NODES: usize = 32;
+const NODE_COUNT: usize = 32;
 
 /// Options of `scheduler`.
 #[derive(Clone, Debug, clap::Args)]
@@ -36,7 +36,7 @@ pub(crate) struct Options {
     report: ReportOptions,
     /// Run only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<Part>,
+    only: Vec<SchedulerPart>,
     /// Only these events of the large clusters: settled, ticket-revoked, ticket-fence,
     /// node-lost, start.
     #[arg(long, value_name = "EVENT", value_delimiter = ',')]
@@ -51,12 +51,12 @@ pub(crate) struct Options {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Part {
+enum SchedulerPart {
     /// Run every scheduler test case, each in its own process.
     Suite,
-    /// 32 nodes, 1,000 primitives.
+    /// Schedule a generated cluster of 32 nodes and 1,000 primitives.
     Large,
-    /// 32 nodes, 5,000 primitives. crm_simulate takes over a minute per event.
+    /// Schedule 32 nodes and 5,000 primitives. crm_simulate takes over a minute per event.
     Huge,
     /// Measure how the cost of a cold start grows with the number of actions.
     Growth,
@@ -88,14 +88,18 @@ pub(crate) fn run_benchmark(options: &Options) -> anyhow::Result<bool> {
         dir: tempfile::tempdir()?,
     };
     let mut table = Table::with_peer("crm_simulate");
-    for part in Part::value_variants() {
+    for part in SchedulerPart::value_variants() {
         if bench.options.only.is_empty() || bench.options.only.contains(part) {
             match part {
-                Part::Suite => bench_case_suite(&bench, &mut table)?,
-                Part::Large => bench_generated_clusters(&bench, &mut table, "large", 1_000, 20.0)?,
-                Part::Huge => bench_generated_clusters(&bench, &mut table, "huge", 5_000, 40.0)?,
-                Part::Growth => bench_cold_start_scaling(&mut table)?,
-                Part::Ticket => bench_ticket_replan(&mut table)?,
+                SchedulerPart::Suite => bench_case_suite(&bench, &mut table)?,
+                SchedulerPart::Large => {
+                    bench_generated_clusters(&bench, &mut table, "large", 1_000, 20.0)?;
+                }
+                SchedulerPart::Huge => {
+                    bench_generated_clusters(&bench, &mut table, "huge", 5_000, 40.0)?;
+                }
+                SchedulerPart::Growth => bench_cold_start_scaling(&mut table)?,
+                SchedulerPart::Ticket => bench_ticket_replan(&mut table)?,
             }
         }
     }
@@ -150,12 +154,12 @@ fn bench_generated_clusters(
         if !bench.options.events.is_empty() && !bench.options.events.iter().any(|e| e == label) {
             continue;
         }
-        let text = generate_cib(NODES, primitives, event);
+        let text = generate_cib(NODE_COUNT, primitives, event);
         let size = text.len() as f64;
         let file = bench.dir.path().join(format!("{name}-{label}.xml"));
         std::fs::write(&file, &text)?;
         drop(text);
-        eprintln!("  {NODES} x {primitives}, {label}: {:.1} MB", size / 1e6);
+        eprintln!("  {NODE_COUNT} x {primitives}, {label}: {:.1} MB", size / 1e6);
         let ours = bench.tierce.measure_best(&file, &["-R"])?;
         anyhow::ensure!(ours.succeeded, "Tierce failed to schedule {}", file.display());
         // crm_simulate's cold start is quadratic, and too slow above 1,000 primitives.
@@ -171,7 +175,7 @@ fn bench_generated_clusters(
             .add_row(format!("{name}.{label}.cpu"), "CPU s", ours.cpu_secs, theirs)
             .set_limit(theirs.map(|t| t / min_speedup))
             .set_note(format!(
-                "{NODES} nodes, {primitives} primitives; bar: the peer's by {min_speedup}"
+                "{NODE_COUNT} nodes, {primitives} primitives; bar: the peer's by {min_speedup}"
             ));
         add_memory_row(
             table,
@@ -186,13 +190,13 @@ fn bench_generated_clusters(
     Ok(())
 }
 
-/// The limit is a multiple of the XML size. In a cold start the XML is small and the plan
-/// dominates, so the limit is the peer's memory instead.
+/// The memory limit is five times the size of the input XML. For a cold start the limit is the
+/// peer's memory instead, because the XML is small and the plan takes most of the memory.
 fn add_memory_row(
     table: &mut Table,
     name: &str,
     event: ClusterEvent,
-    size: f64,
+    xml_bytes: f64,
     ours: f64,
     peer: Option<f64>,
 ) {
@@ -204,17 +208,17 @@ fn add_memory_row(
             .set_note("greatest memory; bar: the peer's");
         return;
     }
-    let share = |bytes: f64| bytes / size;
+    let share = |bytes: f64| bytes / xml_bytes;
     table
         .add_row(format!("{name}.memory"), "x XML", share(ours), peer.map(share))
         .set_limit(5.0)
-        .set_note(format!("greatest memory over {:.1} MB of XML", size / 1e6));
+        .set_note(format!("greatest memory over {:.1} MB of XML", xml_bytes / 1e6));
 }
 
 /// Toggles a ticket in an already parsed CIB. The limit is a third of a full parse and schedule.
 fn bench_ticket_replan(table: &mut Table) -> anyhow::Result<()> {
     for primitives in [1_000, 5_000] {
-        let text = generate_cib(NODES, primitives, ClusterEvent::Settled);
+        let text = generate_cib(NODE_COUNT, primitives, ClusterEvent::Settled);
         let (parse_secs, doc) = measure_thread_cpu(|| Document::parse(text))?;
         let mut doc = doc?;
         let (schedule_secs, plan) =
@@ -232,7 +236,7 @@ fn bench_ticket_replan(table: &mut Table) -> anyhow::Result<()> {
         anyhow::ensure!(actions > 0, "revoking a ticket must stop resources");
         let full = parse_secs + schedule_secs;
         table
-            .add_row(format!("ticket.{NODES}x{primitives}"), "CPU s", min_cpu, None)
+            .add_row(format!("ticket.{NODE_COUNT}x{primitives}"), "CPU s", min_cpu, None)
             .set_limit(full / 3.0)
             .set_note(format!(
                 "{actions} actions; the text read and planned anew: {full:.3} CPU s"

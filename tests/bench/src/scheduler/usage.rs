@@ -50,7 +50,7 @@ pub(crate) fn run_and_print_usage(args: &CostArgs) -> anyhow::Result<()> {
 }
 
 const MAX_RUNS: usize = 3;
-/// A run that takes more CPU time is not repeated.
+/// A run that takes more CPU time than this is not repeated.
 const REPEAT_THRESHOLD_SECS: f64 = 10.0;
 
 /// A program followed by its leading arguments.

@@ -7,7 +7,7 @@
 //! | part | metric |
 //! |---|---|
 //! | `death` | failover time; Tierce with `fence_ipmilan` and with its own fence agent |
-//! | `memory` | a node's processes together, with a hundred resources in the site |
+//! | `memory` | total memory of one node's processes, with 100 resources in the site |
 
 mod pacemaker;
 mod under_tierce;
@@ -24,7 +24,7 @@ use crate::report::ReportOptions;
 use crate::table::{Table, to_ms};
 use crate::testbed::ensure_root;
 
-const NODES: usize = 3;
+const NODE_COUNT: usize = 3;
 const WAIT_TIMEOUT: Duration = Duration::from_mins(3);
 const RESOURCE_COUNT: usize = 100;
 
@@ -107,7 +107,7 @@ fn find_active_node(cluster: &BmcCluster, id: &str) -> Option<usize> {
         let file = cluster.nodes[*n].lock_machine().host_path(&state_file);
         file.is_some_and(|file| file.exists())
     };
-    (0..NODES).find(runs)
+    (0..NODE_COUNT).find(runs)
 }
 
 fn wait_until<T>(description: &str, check: impl FnMut() -> Option<T>) -> anyhow::Result<T> {
@@ -126,19 +126,23 @@ fn measure_site(
     site.replace_resources(&format!("{devices}{}", dummy_primitive_xml("web")))?;
     let mut metrics = SiteMetrics::default();
     for run in 1..=runs {
-        let first = wait_until("the service runs", || find_active_node(cluster, "web"))?;
+        let old_node = wait_until("the service runs", || find_active_node(cluster, "web"))?;
         wait_until("the site is settled", settled)?;
-        let coordinates = site.coordinator() == Some(first);
-        let fenced = cluster.nodes[first].power_off_count();
-        cluster.nodes[first].lock_machine().power_off();
+        let is_coordinator = site.coordinator() == Some(old_node);
+        let power_offs_before = cluster.nodes[old_node].power_off_count();
+        cluster.nodes[old_node].lock_machine().power_off();
         let started_at = Instant::now();
-        let second = wait_until("it runs elsewhere", || {
-            find_active_node(cluster, "web").filter(|n| *n != first)
+        let new_node = wait_until("it runs elsewhere", || {
+            find_active_node(cluster, "web").filter(|n| *n != old_node)
         })?;
         let elapsed_ms = to_ms(started_at.elapsed());
-        ensure!(cluster.nodes[first].power_off_count() > fenced, "nobody has fenced node {first}");
+        ensure!(
+            cluster.nodes[old_node].power_off_count() > power_offs_before,
+            "nobody has fenced node {old_node}"
+        );
         eprintln!(
-            "  {run}: node {first} → {second}: {elapsed_ms:.0} ms (coordinator: {coordinates})"
+            "  {run}: node {old_node} → {new_node}: {elapsed_ms:.0} ms (coordinator: \
+             {is_coordinator})"
         );
         metrics.failover_ms.push(elapsed_ms);
     }
@@ -153,6 +157,6 @@ fn measure_site(
         let processes = cluster.nodes[n].lock_machine().processes();
         processes.into_iter().map(|(pid, _)| read_rss_kib(pid).unwrap_or(0)).sum::<u64>()
     };
-    metrics.max_node_rss_kib = (0..NODES).map(|n| node(n) as f64).reduce(f64::max);
+    metrics.max_node_rss_kib = (0..NODE_COUNT).map(|n| node(n) as f64).reduce(f64::max);
     Ok(metrics)
 }

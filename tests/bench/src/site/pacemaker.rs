@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use tierce_rig::cluster::BmcCluster;
 use tierce_rig::{Machine, create_temp_dir, pacemaker};
 
-use super::{ClusterManager, NODES};
+use super::{ClusterManager, NODE_COUNT};
 
 pub(super) struct PacemakerSite {
     cluster: BmcCluster,
@@ -23,12 +23,12 @@ impl PacemakerSite {
     pub(super) fn start() -> anyhow::Result<Self> {
         let dir = create_temp_dir("pacemaker-")?;
         let etc = dir.path().join("etc");
-        pacemaker::write_corosync_config(&etc, 0..NODES)?;
+        pacemaker::write_corosync_config(&etc, 0..NODE_COUNT)?;
         let root = dir.path().to_owned();
         let boot = move |n: usize, machine: &Machine| {
             pacemaker::start(machine, &root.join("etc"), &root.join(format!("log{n}")));
         };
-        Ok(Self { cluster: BmcCluster::new(NODES, boot)?, dir })
+        Ok(Self { cluster: BmcCluster::new(NODE_COUNT, boot)?, dir })
     }
 
     fn run_on_node(&self, node: usize, args: &[&str]) -> Option<String> {
@@ -45,7 +45,7 @@ impl ClusterManager for PacemakerSite {
     }
 
     fn is_settled(&self) -> bool {
-        let names: Vec<String> = (0..NODES).map(BmcCluster::node_name).collect();
+        let names: Vec<String> = (0..NODE_COUNT).map(BmcCluster::node_name).collect();
         let online = format!("Online: [ {} ]", names.join(" "));
         let sees_all_online =
             |n| self.run_on_node(n, &["crm_mon", "-1"]).is_some_and(|text| text.contains(&online));
@@ -54,7 +54,7 @@ impl ClusterManager for PacemakerSite {
                 self.run_on_node(0, &["crmadmin", "--quiet", "-S", &names[self.coordinator()?]]);
             Some(state?.contains("S_IDLE"))
         };
-        (0..NODES).all(sees_all_online) && idle() == Some(true)
+        (0..NODE_COUNT).all(sees_all_online) && idle() == Some(true)
     }
 
     fn coordinator(&self) -> Option<usize> {
@@ -62,7 +62,7 @@ impl ClusterManager for PacemakerSite {
             .run_on_node(0, &["crm_mon", "-1"])
             .or_else(|| self.run_on_node(1, &["crm_mon", "-1"]))?;
         let line = text.lines().find(|line| line.contains("Current DC:"))?;
-        (0..NODES).find(|n| line.contains(&format!("{} ", BmcCluster::node_name(*n))))
+        (0..NODE_COUNT).find(|n| line.contains(&format!("{} ", BmcCluster::node_name(*n))))
     }
 
     fn replace_resources(&self, xml: &str) -> anyhow::Result<()> {

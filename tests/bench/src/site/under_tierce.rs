@@ -13,7 +13,7 @@ use tierce_cib::xml::{Document, Element};
 use tierce_rig::cluster::{BmcCluster, node_settings};
 use tierce_rig::{Machine, Programs, create_temp_dir};
 
-use super::{ClusterManager, NODES};
+use super::{ClusterManager, NODE_COUNT};
 
 pub(super) struct TierceSite {
     cluster: BmcCluster,
@@ -37,11 +37,11 @@ impl TierceSite {
         symlink("/usr/sbin/fence_ipmilan", agents.join("fence_ipmilan"))?;
         let native_agent = Programs::locate()?.path("fence_tierce_ipmi")?;
         symlink(native_agent, agents.join("fence_tierce_ipmi"))?;
-        for n in 0..NODES {
+        for n in 0..NODE_COUNT {
             let file = config_path(dir.path(), n);
             let node_dir = file.parent().context("a folder")?;
             std::fs::create_dir(node_dir)?;
-            let mut settings = node_settings(n, 0..NODES, node_dir, &key);
+            let mut settings = node_settings(n, 0..NODE_COUNT, node_dir, &key);
             settings.fence_agent_dir = Some(agents.clone());
             settings.write(&file)?;
         }
@@ -52,12 +52,13 @@ impl TierceSite {
             start.args(["-c", "mkdir -p /run/tierce && exec \"$0\" run \"$1\""]);
             start.arg(&run).arg(&file).env("RUNTIME_DIRECTORY", "/run/tierce");
             match machine.start_process("the node", start, &file.with_file_name("log")) {
-                // The daemon must keep running until the machine is powered off.
+                // Dropping the handle would kill the daemon, which must keep running until the
+                // machine is powered off.
                 Ok(daemon) => std::mem::forget(daemon),
                 Err(e) => eprintln!("{e}"),
             }
         };
-        Ok(Self { cluster: BmcCluster::new(NODES, boot)?, node_binary: program, dir })
+        Ok(Self { cluster: BmcCluster::new(NODE_COUNT, boot)?, node_binary: program, dir })
     }
 
     fn query_node(&self, n: usize, args: &[&str]) -> Option<String> {
@@ -69,7 +70,7 @@ impl TierceSite {
 
     fn node_states(&self) -> impl Iterator<Item = Value> + '_ {
         let state = |n| serde_json::from_str(&self.query_node(n, &["state"])?).ok();
-        (0..NODES).filter_map(state)
+        (0..NODE_COUNT).filter_map(state)
     }
 }
 
@@ -81,14 +82,14 @@ impl ClusterManager for TierceSite {
     fn is_settled(&self) -> bool {
         let states: Vec<Value> = self.node_states().collect();
         let sees_all_nodes = |s: &Value| {
-            s["quorate"] == true && s["members"].as_array().map(Vec::len) == Some(NODES)
+            s["quorate"] == true && s["members"].as_array().map(Vec::len) == Some(NODE_COUNT)
         };
         let settled = states.iter().any(|s| s["settled"] == true);
-        states.len() == NODES && states.iter().all(sees_all_nodes) && settled
+        states.len() == NODE_COUNT && states.iter().all(sees_all_nodes) && settled
     }
 
     fn coordinator(&self) -> Option<usize> {
-        (0..NODES).find(|n| {
+        (0..NODE_COUNT).find(|n| {
             let state =
                 self.query_node(*n, &["state"]).and_then(|text| serde_json::from_str(&text).ok());
             state.is_some_and(|state: Value| state["role"] == "coordinator")

@@ -1,7 +1,8 @@
 //! Measures how long a BIND primary takes to accept a new address record.
 //!
-//! Tierce reads the fence record, then compares and sets it in the same message as the update.
-//! `nsupdate` deletes and adds unconditionally. Both reach a real BIND over a lab link.
+//! Tierce first reads the fence record, which holds the term of the last writer. It then checks and
+//! replaces that record in the same message that updates the address. `nsupdate` replaces the
+//! address unconditionally. Both reach a real BIND over a lab link.
 
 use std::path::Path;
 use std::process::Command;

@@ -29,7 +29,7 @@ const FAULT_DURATION: Duration = Duration::from_secs(2);
 pub(super) fn run(faults: usize, seed: u64, table: &mut Table) -> anyhow::Result<()> {
     let mut random = Random::new(seed);
     let mut lab = Lab::build(&Topology::built_in()?, &mut |_| {})?;
-    let (mut overlap, mut losses) = (0, Vec::new());
+    let (mut overlap, mut outages_ms) = (0, Vec::new());
     for n in 0..faults {
         wait_until_healthy(&lab)?;
         let from = MonoTime::now();
@@ -52,10 +52,10 @@ pub(super) fn run(faults: usize, seed: u64, table: &mut Table) -> anyhow::Result
             format!("nobody answers after {label}; files in {}", lab.directory().display())
         })?;
         std::thread::sleep(FAULT_DURATION / 4);
-        let changes = find_handovers(&lab.probe()?.replies_since(from));
-        overlap += changes.iter().map(|c| c.overlapping_replies).sum::<usize>();
-        losses.extend(changes.iter().map(|c| to_ms(c.outage)));
-        let moves = changes.len();
+        let handovers = find_handovers(&lab.probe()?.replies_since(from));
+        overlap += handovers.iter().map(|c| c.overlapping_replies).sum::<usize>();
+        outages_ms.extend(handovers.iter().map(|c| to_ms(c.outage)));
+        let moves = handovers.len();
         eprintln!(
             "   {n}: {label} at {holder}; {moves} moves, {overlap} answers of old holders so far"
         );
@@ -63,11 +63,11 @@ pub(super) fn run(faults: usize, seed: u64, table: &mut Table) -> anyhow::Result
     table
         .add_row("faults.overlap", "answers", overlap as f64, None)
         .set_limit(0.0)
-        .set_note(format!("{faults} faults, {} moves", losses.len()));
+        .set_note(format!("{faults} faults, {} moves", outages_ms.len()));
     table
-        .add_row("faults.loss.median", "ms", quantile(&losses, 0.5), None)
+        .add_row("faults.loss.median", "ms", quantile(&outages_ms, 0.5), None)
         .set_note("lease T = 1 s");
-    table.add_row("faults.loss.max", "ms", quantile(&losses, 1.0), None);
+    table.add_row("faults.loss.max", "ms", quantile(&outages_ms, 1.0), None);
     Ok(())
 }
 

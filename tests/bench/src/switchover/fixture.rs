@@ -1,8 +1,9 @@
 //! The switchover lab: a client, a router, and two sites that both run the service.
 //!
-//! Every `SpeakerKind` is measured in the same topology by the same client. Links behind a BIRD
-//! router are direct, because its times are around a millisecond. Links behind an FRR router pass
-//! through a switch, so that they can fail silently.
+//! Every `SpeakerKind` is measured in the same topology by the same client. With an FRR router, the
+//! links to the sites pass through the virtual switch, so that they can fail silently. With a BIRD
+//! router they are direct, because the switch would distort switchovers that take only about a
+//! millisecond.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -22,7 +23,7 @@ const SERVICE_IP: &str = "192.0.2.10";
 const SERVICE_PORT: u16 = 7;
 /// Generous, because GoBGP waits five seconds before it connects.
 pub(super) const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Late responses from the old site have arrived within this time.
+/// How long to keep listening after a switchover, to catch late responses from the old site.
 const SETTLE_TIME: Duration = Duration::from_millis(150);
 
 /// The router between the client and the sites.
@@ -107,7 +108,7 @@ pub(super) struct FixtureConfig {
 }
 
 impl FixtureConfig {
-    /// Defaults to a hold time that survives every cut, with no BFD and no gate.
+    /// Disables BFD and the gate, and sets a BGP hold time that outlasts every injected link cut.
     pub(super) fn new(router: CoreRouter, speaker: SpeakerKind) -> Self {
         Self {
             router,
@@ -165,14 +166,14 @@ impl RoutingFixture {
         self.lab.path(SITE_NAMES[site]).join("speaker.sock")
     }
 
-    fn uplink_port(&self, site: usize) -> anyhow::Result<LabInterface> {
-        let place = self.lab.node_plan(SITE_NAMES[site])?;
-        place.interfaces.first().cloned().context("the site has no link")
+    fn uplink_interface(&self, site: usize) -> anyhow::Result<LabInterface> {
+        let node_plan = self.lab.node_plan(SITE_NAMES[site])?;
+        node_plan.interfaces.first().cloned().context("the site has no link")
     }
 
     /// Does nothing for BIRD and FRR, which the lab starts itself.
     pub(super) fn start_speaker(&mut self, site: usize) -> anyhow::Result<()> {
-        let (port, asn) = (self.uplink_port(site)?, 65_001 + u32::try_from(site)?);
+        let (port, asn) = (self.uplink_interface(site)?, 65_001 + u32::try_from(site)?);
         let mut command = match self.config.speaker {
             SpeakerKind::Bird | SpeakerKind::FrrBgp | SpeakerKind::FrrOspf => return Ok(()),
             SpeakerKind::TierceBgp | SpeakerKind::TierceOspf => {
@@ -265,16 +266,17 @@ impl RoutingFixture {
         Ok(())
     }
 
-    /// Makes both sites announce, the holder with the better route, and grants the next term to the
-    /// standby. Traffic moves once the holder's route disappears. Returns the old and the new
-    /// holder.
+    /// Makes both sites announce the route, with traffic still going to the holder, and then grants
+    /// the next term to the standby. Traffic moves once the old holder's route disappears. Returns
+    /// the old and the new holder.
     pub(super) fn prepare_standby(&mut self) -> anyhow::Result<(usize, usize)> {
         let (old, new) = (self.holder, self.standby());
         self.term += 2;
         self.announce(old, self.term)?;
         self.announce(new, self.term - 1)?;
         self.wait_for_both_routes()?;
-        // Among equal routes the router prefers the older one, which may be the standby's by now.
+        // Among equal routes the router prefers the older one, which may be the standby's. If so,
+        // withdraw the standby's route and announce it again, to make it the newer one.
         if self
             .lab
             .probe()?

@@ -7,15 +7,15 @@
 //!
 //! | part | what happens |
 //! |---|---|
-//! | `planned` | the route moves on purpose: our speaker; birdc, vtysh, gobgp as processes |
-//! | `ospf` | the same by OSPF on an FRR router: our speaker's external route, ospfd's stub link |
-//! | `stale` | a site is cut off silently; its route stays, and the new one must win all the same |
-//! | `killed` | SIGKILL to the holder's speaker; the other site stands by |
-//! | `silent` | the holder's link fails silently; the other site stands by; hold time 3 s |
-//! | `bfd` | the same with BFD, 50 ms × 3, and a long hold time |
-//! | `gate` | SIGSTOP to the agent's part at the holder; the kernel must shut its gate |
-//! | `faults` | real agents hold the ticket under random faults; does an old holder answer late? |
-//! | `dns` | a name is changed at a BIND primary: our fenced update, and nsupdate |
+//! | `planned` | a BGP route is moved on purpose, by Tierce or by running birdc, vtysh or gobgp |
+//! | `ospf` | an OSPF route is moved on purpose: Tierce's external route, or ospfd's stub link |
+//! | `stale` | the holder is cut off and its route stays at the router; the new route must win |
+//! | `killed` | the holder's speaker is killed while the standby announces a backup route |
+//! | `silent` | the holder's link fails silently, and the BGP hold timer of 3 s detects it |
+//! | `bfd` | the holder's link fails silently, and BFD detects it after 3 × 50 ms |
+//! | `gate` | the process that renews the holder's gate is frozen; the kernel must close the gate |
+//! | `faults` | real agents suffer random faults; an old holder must not answer after a new one |
+//! | `dns` | a record is changed at a BIND primary, by Tierce's fenced update or by nsupdate |
 //!
 //! To measure another way of announcing routes, add a `SpeakerKind` variant and a row in the
 //! matching part.
@@ -45,11 +45,13 @@ pub(crate) use speaker::{SpeakerArgs, run_speaker};
 const LONG_HOLD_TIME: Duration = Duration::from_secs(90);
 /// The lowest nonzero hold time that BGP allows.
 const MIN_HOLD_TIME: Duration = Duration::from_secs(3);
-/// Routers drop the second change of an LSA within a second.
+/// The pause before each OSPF switchover. Routers discard a link-state advertisement (LSA) that
+/// changes twice within a second.
 const LSA_PAUSE: Duration = Duration::from_millis(1_200);
-/// The session goes down after three missed packets.
+/// The time between BFD packets. A BFD session goes down after three missed packets.
 const BFD_INTERVAL: Duration = Duration::from_millis(50);
-/// A BFD session is slow until both ends have agreed, and flaps when it is cut before that.
+/// The wait before a link with BFD is cut. A new BFD session sends slowly until both ends have
+/// agreed on the interval, and flaps if it is cut before that.
 const BFD_SETTLE_TIME: Duration = Duration::from_secs(3);
 const GATE_LEASE: Duration = Duration::from_millis(300);
 
@@ -66,7 +68,7 @@ pub(crate) struct Options {
     faults: usize,
     /// Run only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<Part>,
+    only: Vec<SwitchoverPart>,
     /// Skip the comparison with BIRD, FRR, GoBGP and nsupdate.
     #[arg(long)]
     no_peer: bool,
@@ -76,7 +78,7 @@ pub(crate) struct Options {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Part {
+enum SwitchoverPart {
     /// Move the route on purpose, using BGP.
     Planned,
     /// Move the route on purpose, using OSPF.
@@ -102,7 +104,7 @@ struct SwitchoverBench {
     seed: u64,
 }
 
-type Samples = Vec<SwitchoverSample>;
+type SwitchoverSamples = Vec<SwitchoverSample>;
 
 /// Returns `false` if a part fails, or if `--check` is given and a limit is exceeded.
 pub(crate) fn run_benchmark(options: Options) -> anyhow::Result<bool> {
@@ -111,15 +113,17 @@ pub(crate) fn run_benchmark(options: Options) -> anyhow::Result<bool> {
     let host_info = HostInfo::gather()?;
     let seed = options.seed.unwrap_or_else(Random::fresh_seed);
     eprintln!("{host_info}\nto reproduce: --seed {seed}");
-    let run = SwitchoverBench { options, seed };
+    let bench = SwitchoverBench { options, seed };
     let (mut table, mut has_failed) = (Table::with_peer("today"), false);
-    let is_selected = |part: &&Part| run.options.only.is_empty() || run.options.only.contains(part);
-    for part in Part::value_variants().iter().filter(is_selected) {
+    let is_selected =
+        |part: &&SwitchoverPart| bench.options.only.is_empty() || bench.options.only.contains(part);
+    for part in SwitchoverPart::value_variants().iter().filter(is_selected) {
         let name = part.to_possible_value().map_or(String::new(), |v| v.get_name().to_owned());
-        let runs = if *part == Part::Faults { run.options.faults } else { run.options.runs };
+        let runs =
+            if *part == SwitchoverPart::Faults { bench.options.faults } else { bench.options.runs };
         eprintln!("== {name}: {runs} runs");
         // A failed part fails the run, but the remaining parts are still measured.
-        if let Err(e) = run.run_part(*part, &mut table) {
+        if let Err(e) = bench.run_part(*part, &mut table) {
             eprintln!("error: part {name}: {e:#}");
             table
                 .add_row(format!("{name}.broken"), "-", None, None)
@@ -129,46 +133,46 @@ pub(crate) fn run_benchmark(options: Options) -> anyhow::Result<bool> {
         }
     }
     println!("{host_info}\n");
-    Ok(run.options.report.print_and_check(&table, &table.to_json_with_host(&host_info)?)?
+    Ok(bench.options.report.print_and_check(&table, &table.to_json_with_host(&host_info)?)?
         && !has_failed)
 }
 
 impl SwitchoverBench {
-    fn run_part(&self, part: Part, table: &mut Table) -> anyhow::Result<()> {
+    fn run_part(&self, part: SwitchoverPart, table: &mut Table) -> anyhow::Result<()> {
         match part {
-            Part::Planned => self.bench_planned_bgp(table),
-            Part::Ospf => self.bench_planned_ospf(table),
-            Part::Stale => self.compare_with_bird(
+            SwitchoverPart::Planned => self.bench_planned_bgp(table),
+            SwitchoverPart::Ospf => self.bench_planned_ospf(table),
+            SwitchoverPart::Stale => self.compare_with_bird(
                 table,
                 ("stale", Some(80.0)),
                 (LONG_HOLD_TIME, MIN_HOLD_TIME),
                 None,
                 measure_stale_route,
             ),
-            Part::Killed => self.compare_with_bird(
+            SwitchoverPart::Killed => self.compare_with_bird(
                 table,
                 ("killed", Some(100.0)),
                 (LONG_HOLD_TIME, LONG_HOLD_TIME),
                 None,
                 measure_speaker_kill,
             ),
-            Part::Silent => self.compare_with_bird(
+            SwitchoverPart::Silent => self.compare_with_bird(
                 table,
                 ("silent", None),
                 (MIN_HOLD_TIME, MIN_HOLD_TIME),
                 None,
                 measure_silent_cut,
             ),
-            Part::Bfd => self.compare_with_bird(
+            SwitchoverPart::Bfd => self.compare_with_bird(
                 table,
                 ("bfd", None),
                 (LONG_HOLD_TIME, LONG_HOLD_TIME),
                 Some(BFD_INTERVAL),
                 measure_cut_with_bfd,
             ),
-            Part::Gate => self.bench_gate_expiry(table),
-            Part::Faults => faults::run(self.options.faults, self.seed, table),
-            Part::Dns => dns::run(self.options.runs, !self.options.no_peer, table),
+            SwitchoverPart::Gate => self.bench_gate_expiry(table),
+            SwitchoverPart::Faults => faults::run(self.options.faults, self.seed, table),
+            SwitchoverPart::Dns => dns::run(self.options.runs, !self.options.no_peer, table),
         }
     }
 
@@ -177,7 +181,7 @@ impl SwitchoverBench {
         &self,
         config: FixtureConfig,
         mut scenario: impl FnMut(&mut RoutingFixture) -> anyhow::Result<SwitchoverSample>,
-    ) -> anyhow::Result<Samples> {
+    ) -> anyhow::Result<SwitchoverSamples> {
         let mut fixture = RoutingFixture::new(config)?;
         let mut random = Random::new(self.seed);
         let mut samples = Vec::new();
@@ -238,8 +242,8 @@ impl SwitchoverBench {
         Ok(())
     }
 
-    /// Runs `scenario` behind an FRR router, with Tierce's speaker and with BIRD at the sites. The
-    /// two durations are their BGP hold times.
+    /// Runs `scenario` behind an FRR router, first with Tierce's speaker at the sites and then with
+    /// BIRD. `ours` is Tierce's BGP hold time, and `peer` is BIRD's.
     fn compare_with_bird(
         &self,
         table: &mut Table,
@@ -320,7 +324,8 @@ fn measure_stale_route(fixture: &mut RoutingFixture) -> anyhow::Result<Switchove
     Ok(result)
 }
 
-/// The standby already announces a worse route when the holder's speaker is killed.
+/// Kills the holder's speaker, and measures how long the router takes to switch to the backup route
+/// that the standby already announces.
 fn measure_speaker_kill(fixture: &mut RoutingFixture) -> anyhow::Result<SwitchoverSample> {
     let (old, new) = fixture.prepare_standby()?;
     let from = MonoTime::now();
@@ -331,7 +336,8 @@ fn measure_speaker_kill(fixture: &mut RoutingFixture) -> anyhow::Result<Switchov
     Ok(result)
 }
 
-/// The standby already announces a worse route when the holder's link starts dropping packets.
+/// Drops all packets on the holder's link, and measures how long the router takes to switch to the
+/// backup route that the standby already announces.
 fn measure_silent_cut(fixture: &mut RoutingFixture) -> anyhow::Result<SwitchoverSample> {
     let (old, new) = fixture.prepare_standby()?;
     let from = MonoTime::now();
@@ -344,7 +350,8 @@ fn measure_silent_cut(fixture: &mut RoutingFixture) -> anyhow::Result<Switchover
 
 fn measure_cut_with_bfd(fixture: &mut RoutingFixture) -> anyhow::Result<SwitchoverSample> {
     fixture.prepare_standby()?;
-    // That call was only to establish both sessions, so undo its change of holder.
+    // `prepare_standby` was called only to bring up the routing sessions of both sites, so undo its
+    // change of holder.
     fixture.holder = fixture.standby();
     std::thread::sleep(BFD_SETTLE_TIME);
     measure_silent_cut(fixture)

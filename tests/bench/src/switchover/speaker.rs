@@ -1,7 +1,7 @@
 //! Runs Tierce's route speaker and gate in a separate process that can be killed or frozen.
 //!
-//! Commands arrive as datagrams on a Unix socket. This costs about as much as the agent's path to
-//! its runner, and a switchover spawns no process.
+//! Commands arrive as datagrams on a Unix socket. As in the real agent, a switchover therefore
+//! costs one local message and spawns no process.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::net::UnixDatagram as BlockingDatagram;
@@ -28,14 +28,17 @@ pub(crate) struct SpeakerArgs {
     /// Unix datagram socket on which to receive commands.
     #[arg(long)]
     pub(super) socket: PathBuf,
+    /// Address and port of the BGP router.
     #[arg(long)]
     pub(super) peer: SocketAddr,
     #[arg(long)]
     pub(super) peer_as: u32,
     #[arg(long)]
     pub(super) local_as: u32,
+    /// Local address, used as the router ID and as the next hop.
     #[arg(long)]
     pub(super) address: Ipv4Addr,
+    /// Service address to announce.
     #[arg(long)]
     pub(super) service: Ipv4Addr,
     /// BGP hold time in seconds.
@@ -53,7 +56,8 @@ pub(crate) struct SpeakerArgs {
 }
 
 impl SpeakerArgs {
-    /// Starts with the subcommand name, and excludes the program.
+    /// Returns the arguments with which `tierce-bench` runs this speaker, starting with the
+    /// subcommand name.
     pub(super) fn to_args(&self) -> Vec<String> {
         let mut args = vec!["speaker".to_owned()];
         let mut add = |name: &str, value: String| args.extend([format!("--{name}"), value]);
@@ -90,12 +94,12 @@ impl RouteCommand {
     }
 }
 
-enum Announcer {
+enum RouteAnnouncer {
     Bgp(tierce_bgp::SpeakerHandle),
     Ospf(tierce_ospf::SpeakerHandle),
 }
 
-impl Announcer {
+impl RouteAnnouncer {
     fn new(args: &SpeakerArgs) -> anyhow::Result<Self> {
         if let Some(interface) = &args.ospf {
             let mut config = tierce_ospf::OspfConfig::new(interface, args.address);
@@ -120,7 +124,7 @@ impl Announcer {
         let prefix = format!("{service}/32");
         match (self, command) {
             (Self::Bgp(s), RouteCommand::Announce(term)) => {
-                s.announce(prefix.parse()?, BgpTerm(term))?
+                s.announce(prefix.parse()?, BgpTerm(term))?;
             }
             (Self::Bgp(s), RouteCommand::Withdraw) => s.withdraw(prefix.parse::<IpNet>()?)?,
             (Self::Ospf(s), RouteCommand::Announce(term)) => {
@@ -136,7 +140,7 @@ impl Announcer {
 pub(crate) fn run_speaker(args: &SpeakerArgs) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let announcer = Announcer::new(args)?;
+        let announcer = RouteAnnouncer::new(args)?;
         let socket = UnixDatagram::bind(&args.socket)?;
         let serve_commands = async {
             let mut bytes = [0; MAX_COMMAND_BYTES];

@@ -21,7 +21,7 @@ use tierce_ticket::message::Envelope;
 use tierce_ticket::timing::{Profile, Timing};
 use tokio::sync::mpsc::Receiver;
 use tokio::task::yield_now;
-use tokio::time::{Instant as Timer, sleep_until};
+use tokio::time::{Instant as TokioInstant, sleep_until};
 
 use super::site::{RenewalStats, SITE_NAMES, SimulatedSite};
 use super::tenant_name;
@@ -30,9 +30,9 @@ use crate::table::quantile;
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time between the opening of the last session and the measurement window.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
-/// A renewal still pending this long after the window counts as unanswered.
+/// A renewal that is still pending this long after the measurement window counts as unanswered.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// After this time, the window starts even if some sessions are not open.
+/// After this time, the measurement starts even if some sessions are not open.
 const SESSION_OPEN_TIMEOUT: Duration = Duration::from_mins(5);
 
 const DIAL_BATCH_SIZE: usize = 10;
@@ -80,7 +80,7 @@ fn lease_timing() -> Timing {
     Timing { renew_interval: RENEWAL_INTERVAL, ..Profile::Lan.timing() }
 }
 
-/// One QUIC endpoint, shared by the same-named site of every tenant.
+/// A QUIC endpoint shared by one site of every tenant: all `north` sites, or all `south` sites.
 struct SharedEndpoint {
     link: Link,
     events: Receiver<LinkEvent>,
@@ -101,22 +101,27 @@ async fn generate_load(args: &LoadArgs) -> anyhow::Result<()> {
         let (link, events) = Link::bind("127.0.0.1:0".parse()?, settings)?;
         endpoints.push(SharedEndpoint { link, events, site_by_tenant: HashMap::new() });
     }
-    let addresses: Vec<String> =
-        endpoints.iter().filter_map(|h| h.link.local_addr()).map(|a| a.to_string()).collect();
+    let addresses: Vec<String> = endpoints
+        .iter()
+        .filter_map(|endpoint_index| endpoint_index.link.local_addr())
+        .map(|a| a.to_string())
+        .collect();
     let mut random = Random::new(Random::fresh_seed());
     for n in args.tenant_range() {
         let name = tenant_name(n);
         let plan = founding_plan(&addresses, args.arbitrator)?;
-        for (h, endpoint) in endpoints.iter_mut().enumerate() {
+        for (endpoint_index, endpoint) in endpoints.iter_mut().enumerate() {
             let mut bytes = [0; 16];
             bytes[..8].copy_from_slice(&random.next_u64().to_le_bytes());
             bytes[8..].copy_from_slice(&random.next_u64().to_le_bytes());
-            let site = SimulatedSite::new(&Tenant::new(&name)?, h, plan.clone(), bytes)?;
+            let site =
+                SimulatedSite::new(&Tenant::new(&name)?, endpoint_index, plan.clone(), bytes)?;
             endpoint.site_by_tenant.insert(name.clone(), sites.len());
-            sites.push((h, site));
+            sites.push((endpoint_index, site));
         }
     }
-    let dialling: Vec<Link> = endpoints.iter().map(|h| h.link.clone()).collect();
+    let dialling: Vec<Link> =
+        endpoints.iter().map(|endpoint_index| endpoint_index.link.clone()).collect();
     let mut load = LoadGenerator::new(endpoints, sites);
     let open_connections = load.open_connections.clone();
     let dial = dial_in_batches(
@@ -159,7 +164,8 @@ async fn generate_load(args: &LoadArgs) -> anyhow::Result<()> {
     let summary = json!({
         "now": "ends", "seconds": seconds, "sent": stats.sent, "answers": stats.latencies_us.len(),
         "refused": stats.refused, "unanswered": unanswered, "missing": load.missing_sessions(),
-        "p50_ms": quantile(&latencies, 0.5), "p99_ms": quantile(&latencies, 0.99), "max_ms": slowest,
+        "p50_ms": quantile(&latencies, 0.5), "p99_ms": quantile(&latencies, 0.99),
+        "max_ms": slowest,
         "lag_p99_ms": quantile(&lags, 0.99),
     });
     println!("{summary}");
@@ -204,7 +210,7 @@ async fn dial_in_batches(
         // Wait for the earlier batches, because a handshake storm is not what is being measured.
         if n % DIAL_BATCH_SIZE == DIAL_BATCH_SIZE - 1 {
             let expected = CONNECTIONS_PER_TENANT * (n + 1 - DIAL_BATCH_SIZE);
-            // A slow batch only delays the next one.
+            // A timeout is not an error: the next batch starts anyway.
             let _ = Wait::new("the batch", BATCH_TIMEOUT)
                 .try_until_async(async || open_connections.get() >= expected)
                 .await;
@@ -217,9 +223,9 @@ async fn dial_in_batches(
 struct LoadGenerator {
     endpoints: Vec<SharedEndpoint>,
     sites: Vec<(usize, SimulatedSite)>,
-    timers: BinaryHeap<Reverse<(Timer, usize)>>,
-    /// Indexed by site. An entry in `timers` with a different time is stale.
-    deadlines: Vec<Timer>,
+    timers: BinaryHeap<Reverse<(TokioInstant, usize)>>,
+    /// The time of each site's next tick. An entry in `timers` with a different time is stale.
+    deadlines: Vec<TokioInstant>,
     stats: RenewalStats,
     open_connections: Rc<Cell<usize>>,
     /// Counts of connects, disconnects and refusals, keyed by reason.
@@ -228,7 +234,7 @@ struct LoadGenerator {
 
 impl LoadGenerator {
     fn new(endpoints: Vec<SharedEndpoint>, sites: Vec<(usize, SimulatedSite)>) -> Self {
-        let now = Timer::now();
+        let now = TokioInstant::now();
         let timers = (0..sites.len()).map(|n| Reverse((now, n))).collect();
         let deadlines = vec![now; sites.len()];
         let (stats, open_connections, link_event_counts) =
@@ -242,16 +248,17 @@ impl LoadGenerator {
 
     fn start_window(&mut self) {
         self.stats = RenewalStats { is_window_open: true, ..RenewalStats::default() };
-        self.sites.iter_mut().for_each(|(_, s)| s.clear_pending());
+        self.sites.iter_mut().for_each(|(_, s)| s.clear_pending_renewals());
     }
 
     fn unanswered_renewals(&self) -> u64 {
-        self.stats.unanswered + self.sites.iter().map(|(_, s)| s.pending_count()).sum::<u64>()
+        self.stats.unanswered
+            + self.sites.iter().map(|(_, s)| s.pending_renewal_count()).sum::<u64>()
     }
 
     async fn run_for(&mut self, duration: Duration) {
-        let end = Timer::now() + duration;
-        while Timer::now() < end {
+        let end = TokioInstant::now() + duration;
+        while TokioInstant::now() < end {
             let wake = self.timers.peek().map_or(end, |Reverse((deadline, _))| *deadline).min(end);
             let [north, south] = &mut self.endpoints[..] else { return };
             let received = tokio::select! {
@@ -300,7 +307,7 @@ impl LoadGenerator {
     /// Ticks at most one site, so its packets leave before the next site's. Separate machines would
     /// not send in bursts either.
     fn tick_next_due_site(&mut self) {
-        let now = Timer::now();
+        let now = TokioInstant::now();
         while let Some(Reverse((deadline, n))) = self.timers.peek().copied() {
             if deadline > now {
                 return;
@@ -348,10 +355,10 @@ impl LoadGenerator {
 
     fn reschedule(&mut self, n: usize) {
         let deadline =
-            Timer::now() + self.sites[n].1.time_until_tick().max(Duration::from_micros(100));
+            TokioInstant::now() + self.sites[n].1.time_until_tick().max(Duration::from_micros(100));
         // Keep an earlier pending timer: the site is rescheduled when it fires.
         let old = self.deadlines[n];
-        if old <= deadline && old > Timer::now() {
+        if old <= deadline && old > TokioInstant::now() {
             return;
         }
         self.deadlines[n] = deadline;

@@ -28,16 +28,19 @@ pub(crate) use load::{LoadArgs, run_load_generator};
 use crate::FailoverContext;
 use crate::table::Table;
 
-/// Must cover the opening of all sessions, which is the longest phase.
+/// How long to wait for a process to reach its next phase. It must cover the longest phase, in
+/// which a load generator opens all its sessions.
 const PHASE_TIMEOUT: Duration = Duration::from_mins(7);
 /// The load generators are pinned to the remaining cores.
 const ARBITRATOR_CORE: &str = "0";
 const PORT: u16 = 9930;
 const SAMPLED_TENANTS: usize = 40;
 const SAMPLE_WINDOW_SECS: u64 = 20;
-/// Longer than the sample's window, which it must enclose.
+/// The measurement window of the background load. It must enclose the window of the sampled
+/// tenants, so it is longer than `SAMPLE_WINDOW_SECS`.
 const LOAD_WINDOW_SECS: u64 = 45;
-/// `SCHED_FIFO` priority, so that the background load cannot delay the sample.
+/// The `SCHED_FIFO` priority of the process that simulates the sampled tenants. It keeps the
+/// background load from delaying that process.
 const SAMPLE_PRIORITY: &str = "10";
 
 fn tenant_name(n: usize) -> String {

@@ -21,7 +21,7 @@ use tierce_ticket::time::{ClockReadings, HolderTime, VoterTime};
 
 pub(crate) const SITE_NAMES: [&str; 2] = ["north", "south"];
 /// At this many pending renewals, overdue ones are dropped and counted as unanswered.
-const MAX_PENDING: usize = 64;
+const MAX_PENDING_RENEWALS: usize = 64;
 
 pub(crate) fn read_clocks() -> ClockReadings {
     let nanos = |clock| {
@@ -161,7 +161,7 @@ impl SimulatedSite {
         self.apply_effects(link, stats)
     }
 
-    /// Capped at 250 ms.
+    /// Returns the time until the member's next deadline, but at most 250 ms.
     pub(crate) fn time_until_tick(&self) -> Duration {
         const MAX_TICK_INTERVAL: Duration = Duration::from_millis(250);
         let now = read_clocks();
@@ -180,10 +180,10 @@ impl SimulatedSite {
                     self.member.step(read_clocks(), Input::Persisted(id));
                 }
                 Effect::Send { to, envelope, .. } if to == self.other_site => {
-                    to_other.push(envelope)
+                    to_other.push(envelope);
                 }
                 Effect::Send { lane, envelope, .. } => {
-                    self.send_to_arbitrator(lane, &envelope, link, stats)
+                    self.send_to_arbitrator(lane, &envelope, link, stats);
                 }
                 _ => {}
             }
@@ -218,7 +218,7 @@ impl SimulatedSite {
             return;
         }
         stats.sent += 1;
-        if self.pending_renewals.len() >= MAX_PENDING {
+        if self.pending_renewals.len() >= MAX_PENDING_RENEWALS {
             let before = self.pending_renewals.len();
             self.pending_renewals.retain(|_, sent| sent.elapsed() < RESPONSE_TIMEOUT);
             stats.unanswered += (before - self.pending_renewals.len()) as u64;
@@ -226,12 +226,12 @@ impl SimulatedSite {
         self.pending_renewals.insert(seq, Instant::now());
     }
 
-    /// Called at the start of the window, so that earlier renewals are not counted.
-    pub(crate) fn clear_pending(&mut self) {
+    /// Called at the start of the measurement window, so that earlier renewals are not counted.
+    pub(crate) fn clear_pending_renewals(&mut self) {
         self.pending_renewals.clear();
     }
 
-    pub(crate) fn pending_count(&self) -> u64 {
+    pub(crate) fn pending_renewal_count(&self) -> u64 {
         self.pending_renewals.len() as u64
     }
 }

@@ -33,8 +33,9 @@ const RESOURCE_DEFAULTS: &[RandomSetting] = &[
     ("failure-timeout", 25, &["60s", "600s"]),
 ];
 
-/// All nodes are online with an empty history, and all tickets are granted.
-pub(super) fn initial_cib(rng: &mut Random, text: &str, clock: u64) -> Document {
+/// Builds a CIB from a cluster's configuration XML and random settings. All nodes are online with
+/// an empty history, and all tickets are granted.
+pub(super) fn initial_cib(rng: &mut Random, configuration_xml: &str, now_secs: u64) -> Document {
     let mut doc = Document::new("cib");
     let root = doc.root().node_id();
     let attributes = [
@@ -45,12 +46,13 @@ pub(super) fn initial_cib(rng: &mut Random, text: &str, clock: u64) -> Document 
         ("num_updates", "2"),
         ("have-quorum", "1"),
         ("dc-uuid", "1"),
-        ("execution-date", &clock.to_string()),
+        ("execution-date", &now_secs.to_string()),
     ];
     for (name, value) in attributes {
         doc.set_attr(root, name, value);
     }
-    let configuration = Document::parse(text.to_owned()).expect("cluster file is valid XML");
+    let configuration =
+        Document::parse(configuration_xml.to_owned()).expect("cluster file is valid XML");
     doc.insert_copy(root, None, configuration.root());
     let configuration = get_or_create_child(&mut doc, root, "configuration");
     let options = get_or_create_child(&mut doc, configuration, "crm_config");
@@ -79,7 +81,7 @@ pub(super) fn initial_cib(rng: &mut Random, text: &str, clock: u64) -> Document 
         let state = doc.append_element(container, "ticket_state");
         doc.set_attr(state, "id", &ticket);
         doc.set_attr(state, "granted", "true");
-        doc.set_attr(state, "last-granted", &clock.to_string());
+        doc.set_attr(state, "last-granted", &now_secs.to_string());
     }
     doc
 }

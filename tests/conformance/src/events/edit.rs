@@ -7,7 +7,8 @@ pub(super) fn get_or_create_child(doc: &mut Document, parent: NodeId, name: &str
     found.unwrap_or_else(|| doc.append_element(parent, name))
 }
 
-/// Uses the first `set` element of `parent`, creating it if needed. `None` removes the pair.
+/// Sets the pair in the first child of `parent` whose tag is `set`, such as `meta_attributes`, and
+/// creates that child if needed. A `value` of `None` removes the pair.
 pub(super) fn set_nvpair(
     doc: &mut Document,
     parent: NodeId,
@@ -16,11 +17,12 @@ pub(super) fn set_nvpair(
     value: Option<&str>,
 ) {
     let owner = doc.element(parent);
-    // Prefix the element name, because an XML ID must not start with a digit.
+    // New IDs start with the parent's tag, because the parent's ID may be a number and an XML ID
+    // must not start with a digit.
     let owner = format!("{}-{}", owner.name(), owner.id().unwrap_or_default());
     let existing = doc.element(parent).child(set).map(Element::node_id);
     let set = existing.unwrap_or_else(|| {
-        // Insert the set first, where hand-written configurations have it.
+        // Insert the set as the first child, which is where hand-written configurations have it.
         let first = doc.element(parent).children().next().map(Element::node_id);
         let created = doc.insert_element(parent, first, set);
         doc.set_attr(created, "id", &format!("{owner}-{set}"));

@@ -6,7 +6,8 @@ use tierce_tests::random::Random;
 use super::cluster::reset_node_online;
 use super::edit::{elements_named, nvpair_value, set_nvpair, set_transient_attribute};
 
-/// Applies an event and returns its description, or `None` if it is impossible in this state.
+/// Applies an event at the given Unix time in seconds. Returns its description, or `None` if the
+/// event is impossible in the CIB's current state.
 type EventFn = fn(&mut Random, &mut Document, u64) -> Option<String>;
 
 /// Each event is paired with its relative weight.
@@ -26,10 +27,10 @@ const EVENTS: &[(u64, EventFn)] = &[
     (8, clean_up_failure),
 ];
 
-/// Returns the description, or an empty string if 20 draws found no applicable event.
-pub(super) fn apply_random_event(rng: &mut Random, doc: &mut Document, clock: u64) -> String {
+/// Returns the event's description, or an empty string if 20 draws found no applicable event.
+pub(super) fn apply_random_event(rng: &mut Random, doc: &mut Document, now_secs: u64) -> String {
     for _ in 0..20 {
-        if let Some(description) = rng.pick_weighted(EVENTS)(rng, doc, clock) {
+        if let Some(description) = rng.pick_weighted(EVENTS)(rng, doc, now_secs) {
             return description;
         }
     }
@@ -122,7 +123,7 @@ fn toggle_resource_disabled(rng: &mut Random, doc: &mut Document, _: u64) -> Opt
 }
 
 /// Records the failure of a running resource's recurring monitor, and raises its fail count.
-fn fail_monitor(rng: &mut Random, doc: &mut Document, clock: u64) -> Option<String> {
+fn fail_monitor(rng: &mut Random, doc: &mut Document, now_secs: u64) -> Option<String> {
     let candidates: Vec<NodeId> = elements_named(doc, "lrm_rsc_op")
         .filter(|o| o.attr("operation") == Some("monitor") && o.attr("interval") != Some("0"))
         .filter(|o| o.attr("op-status") == Some("0") && o.parent().and_then(active_role).is_some())
@@ -155,7 +156,7 @@ fn fail_monitor(rng: &mut Random, doc: &mut Document, clock: u64) -> Option<Stri
         ("op-status", status),
         ("transition-magic", &format!("{status}:{rc};{key}")),
         ("call-id", &next.to_string()),
-        ("last-rc-change", &clock.to_string()),
+        ("last-rc-change", &now_secs.to_string()),
     ] {
         doc.set_attr(failure, attribute, value);
     }
@@ -166,7 +167,7 @@ fn fail_monitor(rng: &mut Random, doc: &mut Document, clock: u64) -> Option<Stri
     let next = before.and_then(|n| n.parse::<u32>().ok()).unwrap_or_default() + 1;
     set_transient_attribute(doc, state, &count, Some(&next.to_string()));
     let last_failure = format!("last-failure-{base}#monitor_{interval}");
-    set_transient_attribute(doc, state, &last_failure, Some(&clock.to_string()));
+    set_transient_attribute(doc, state, &last_failure, Some(&now_secs.to_string()));
     Some(format!("monitor of {name} on {node} failed"))
 }
 
@@ -179,7 +180,8 @@ fn node_states(doc: &Document, online: bool) -> Vec<NodeId> {
         .collect()
 }
 
-/// The first online node becomes the DC. A two-node cluster keeps quorum with one node.
+/// Makes the first online node the coordinator (DC). Quorum needs a majority of the nodes, except
+/// that a two-node cluster keeps it with one node.
 fn update_dc_and_quorum(doc: &mut Document) {
     let (online, offline) = (node_states(doc, true), node_states(doc, false).len());
     let quorum = online.len() > offline || online.len() + offline == 2;
@@ -209,10 +211,10 @@ fn crash_node(rng: &mut Random, doc: &mut Document, _: u64) -> Option<String> {
 }
 
 /// Only sets the `shutdown` attribute. The next plan stops the node's resources.
-fn request_shutdown(rng: &mut Random, doc: &mut Document, clock: u64) -> Option<String> {
+fn request_shutdown(rng: &mut Random, doc: &mut Document, now_secs: u64) -> Option<String> {
     let online = node_states(doc, true);
     let state = pick_random(rng, &online).filter(|_| online.len() > 1)?;
-    set_transient_attribute(doc, state, "shutdown", Some(&clock.to_string()));
+    set_transient_attribute(doc, state, "shutdown", Some(&now_secs.to_string()));
     Some(format!("{} shuts down", doc.element(state).attr("uname")?))
 }
 
@@ -297,14 +299,14 @@ fn move_ban_or_clear_resource(rng: &mut Random, doc: &mut Document, _: u64) -> O
     Some(format!("{id} ({node})"))
 }
 
-fn toggle_ticket(rng: &mut Random, doc: &mut Document, clock: u64) -> Option<String> {
+fn toggle_ticket(rng: &mut Random, doc: &mut Document, now_secs: u64) -> Option<String> {
     let candidates: Vec<NodeId> =
         elements_named(doc, "ticket_state").map(Element::node_id).collect();
     let ticket = pick_random(rng, &candidates)?;
     let granted = doc.element(ticket).attr("granted") == Some("true");
     doc.set_attr(ticket, "granted", if granted { "false" } else { "true" });
     if !granted {
-        doc.set_attr(ticket, "last-granted", &clock.to_string());
+        doc.set_attr(ticket, "last-granted", &now_secs.to_string());
     }
     Some(format!("the ticket is {}", if granted { "lost" } else { "granted" }))
 }

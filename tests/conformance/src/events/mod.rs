@@ -26,11 +26,12 @@ pub(crate) struct Scenario {
     rng: Random,
     now_secs: u64,
     cib: Document,
-    /// If `false`, histories and remote nodes stay as `crm_simulate` leaves them. Users also feed
-    /// such CIBs back into it.
+    /// Whether operation histories and remote node states are updated as in a real cluster. If
+    /// `false`, they stay as `crm_simulate` leaves them. That is tested too, because users feed the
+    /// output of one simulation into the next.
     has_realistic_status: bool,
     pub(crate) cluster_name: &'static str,
-    /// A description for the report.
+    /// Describes, for the report, the event that led to the current state.
     pub(crate) last_event: String,
 }
 

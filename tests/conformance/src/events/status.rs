@@ -8,11 +8,11 @@ use tierce_tests::random::Random;
 use super::edit::{elements_named, get_or_create_child, nvpair_value, set_transient_attribute};
 use super::inject::active_role;
 
-/// `crm_simulate` stamps operations with the host's time, which would make scenarios
-/// irreproducible.
-pub(super) fn clamp_timestamps(doc: &mut Document, clock: u64) {
+/// Lowers operation and failure times that lie after `now_secs` to that time. `crm_simulate`
+/// records the host's real time, which would make scenarios irreproducible.
+pub(super) fn clamp_timestamps(doc: &mut Document, now_secs: u64) {
     let is_future = |value: Option<&str>| {
-        value.and_then(|v| v.parse::<u64>().ok()).is_some_and(|at| at > clock)
+        value.and_then(|v| v.parse::<u64>().ok()).is_some_and(|at| at > now_secs)
     };
     let operations = elements_named(doc, "lrm_rsc_op")
         .filter(|e| is_future(e.attr("last-rc-change")))
@@ -23,7 +23,7 @@ pub(super) fn clamp_timestamps(doc: &mut Document, clock: u64) {
         .map(|e| (e.node_id(), "value"));
     let timestamps: Vec<(NodeId, &str)> = operations.chain(failures).collect();
     for (id, attribute) in timestamps {
-        doc.set_attr(id, attribute, &clock.to_string());
+        doc.set_attr(id, attribute, &now_secs.to_string());
     }
 }
 
@@ -62,7 +62,7 @@ pub(super) fn update_promotion_scores(rng: &mut Random, doc: &mut Document) {
 }
 
 /// Without `#node-unfenced`, the scheduler would unfence the nodes again in every transition.
-pub(super) fn mark_nodes_unfenced(doc: &mut Document, clock: u64) {
+pub(super) fn mark_nodes_unfenced(doc: &mut Document, now_secs: u64) {
     if !elements_named(doc, "nvpair").any(|p| p.attr("name") == Some("provides")) {
         return;
     }
@@ -72,11 +72,12 @@ pub(super) fn mark_nodes_unfenced(doc: &mut Document, clock: u64) {
         .map(Element::node_id)
         .collect();
     for state in members {
-        set_transient_attribute(doc, state, "#node-unfenced", Some(&clock.to_string()));
+        set_transient_attribute(doc, state, "#node-unfenced", Some(&now_secs.to_string()));
     }
 }
 
-/// A real history contains neither cancelled monitors nor `cancel` and `notify` operations.
+/// Removes cancelled monitors and all `cancel` and `notify` operations. `crm_simulate` records
+/// them, but a real cluster's history does not contain them.
 pub(super) fn prune_histories(doc: &mut Document) {
     let call = |o: Element<'_>| o.attr("call-id").and_then(|c| c.parse::<u32>().ok());
     let mut obsolete = Vec::new();

@@ -130,7 +130,8 @@ impl<'a> ConstraintWriter<'a> {
         let join = if is_compound { self.rng.pick(&[" boolean-op=\"or\"", ""]) } else { "" };
         write!(
             self.out,
-            r#"<rsc_location id="{id}" rsc="{r}"{discovery}><rule id="{id}-r" score="{score}"{join}>"#
+            "<rsc_location id=\"{id}\" rsc=\"{r}\"{discovery}>\
+             <rule id=\"{id}-r\" score=\"{score}\"{join}>"
         )?;
         for n in 0..=usize::from(is_compound) {
             let (attribute, operation, value) = self.rng.pick(expressions);
@@ -213,8 +214,8 @@ impl<'a> ConstraintWriter<'a> {
         }
     }
 
-    /// Splits the resources into two sets of one order or colocation constraint. Needs at least
-    /// three.
+    /// Writes one order or colocation constraint that splits the resources into two sets. Does
+    /// nothing if there are fewer than three resources.
     fn write_set_constraint(&mut self) {
         if self.resources.len() < 3 {
             return;

@@ -7,8 +7,8 @@ use tierce_tests::random::Random;
 use super::model::{Cluster, Node, NodeState, Primitive, Resource, ResourceVariant};
 
 const CONTROLLER_UUID: &str = "11111111-2222-3333-4444-555555555555";
-/// MD5 digests of operation parameters. A digest that differs from the configuration's causes a
-/// restart.
+/// The MD5 `op-digest` of an operation without parameters. If a recorded digest does not match the
+/// configuration, the scheduler assumes that the parameters have changed.
 const EMPTY_DIGEST: &str = "f2317cad3d54cec5d7d7aa7d0bf35cf8";
 const TIMEOUT_ONLY_DIGEST: &str = "4811cef7f7f94e3a35a70be7916cb2fd";
 const MISMATCHED_DIGEST: &str = "0123456789abcdef0123456789abcdef";
@@ -30,10 +30,10 @@ enum ResourceState {
 }
 
 pub(super) fn write_status(rng: &mut Random, cluster: &Cluster, out: &mut String) {
-    let plan = random_placements(rng, cluster);
+    let placements = random_placements(rng, cluster);
     for (n, node) in cluster.nodes.iter().enumerate() {
         if node.state != NodeState::NeverJoined {
-            let instances: Vec<_> = plan.iter().map(|p| (p, p.state_by_node[n])).collect();
+            let instances: Vec<_> = placements.iter().map(|p| (p, p.state_by_node[n])).collect();
             write_node_state(node, &instances, out);
         }
     }
@@ -66,7 +66,7 @@ fn place_resource<'a>(
 ) {
     let runs = |rng: &mut Random| rng.chance_percent(running_percent);
     if let ResourceVariant::Clone(inner) = &r.variant {
-        if r.is_unique() {
+        if r.is_globally_unique() {
             let per_node = r.meta_value("clone-node-max").map_or(1, |m| m.parse().unwrap_or(1));
             let count = r.meta_value("clone-max").map_or(nodes.len(), |m| m.parse().unwrap_or(1));
             for instance in 0..count {
@@ -126,7 +126,8 @@ fn place_resource<'a>(
             running_percent,
         );
         if rng.chance_percent(2) {
-            states[rng.index(nodes.len())] = ResourceState::Started; // may make the resource multiply active
+            // If the resource already runs on another node, it is now active on both.
+            states[rng.index(nodes.len())] = ResourceState::Started;
         }
         placements.push(InstancePlacement {
             name: name.to_owned(),
@@ -316,7 +317,8 @@ impl HistoryWriter<'_> {
         });
     }
 
-    /// Picks from `outcomes` by call ID, so that it consumes no random numbers.
+    /// `outcomes` holds pairs of `rc-code` and `op-status`. The last call ID selects one, which
+    /// varies the failures without a random number generator.
     fn write_failed_op(&mut self, task: &str, interval_ms: u64, outcomes: &[(u8, u8)]) {
         let (rc, op_status) = outcomes[*self.last_call_id as usize % outcomes.len()];
         let is_last_failure = task == "monitor";

@@ -30,7 +30,11 @@ pub(crate) fn random_cib(seed: u64, tier: FeatureTier) -> String {
     let cluster = model::random_cluster(rng, tier);
     let quorum = rng.chance_percent(88);
     let mut out = String::new();
-    let dc = cluster.nodes.iter().find(|n| n.state.is_member()).map_or("", |n| n.id.as_str());
+    let dc = cluster
+        .nodes
+        .iter()
+        .find(|n| n.state.has_running_controller())
+        .map_or("", |n| n.id.as_str());
     let _ = write!(
         out,
         "<cib crm_feature_set=\"3.16.1\" validate-with=\"pacemaker-3.9\" admin_epoch=\"0\" \

@@ -20,7 +20,7 @@ pub(super) enum NodeState {
 }
 
 impl NodeState {
-    pub(super) fn is_member(self) -> bool {
+    pub(super) fn has_running_controller(self) -> bool {
         !matches!(
             self,
             NodeState::ControllerDown
@@ -91,7 +91,7 @@ impl Resource {
     pub(super) fn is_promotable(&self) -> bool {
         self.is_meta_true("promotable")
     }
-    pub(super) fn is_unique(&self) -> bool {
+    pub(super) fn is_globally_unique(&self) -> bool {
         self.is_meta_true("globally-unique")
     }
     fn is_meta_true(&self, meta: &str) -> bool {
@@ -150,7 +150,7 @@ fn random_nodes(rng: &mut Random, tier: FeatureTier) -> Vec<Node> {
     let count = rng.range_inclusive(1, 5);
     (1..=count)
         .map(|n| {
-            // The first node is the DC, so it must be online.
+            // The first node is the coordinator (DC), so it must be online.
             let state = if n == 1 { NodeState::Online } else { rng.pick_weighted(&states) };
             let mut attributes = Vec::new();
             if rng.chance_percent(30) {

@@ -12,10 +12,12 @@ use crate::fault::DeviceFaultKind;
 
 const DISK_PATH: &str = "/run/devices/loop";
 
-/// Arguments: the path, the fault, and the nodes in the order of their slots.
+/// A shell script that creates the SBD disk. Its arguments are the path, the fault, and the nodes
+/// in the order of their slots.
 ///
-/// The fourth slot ends the first page, and its mailbox begins the second. So a hole in that page
-/// stops writes to this mailbox, and leaves all slots as they are.
+/// The fault `full` deallocates the image's second 4 KiB page and fills the file system, so that
+/// writes to that page fail. The page begins with the fourth node's mailbox. All four slots are in
+/// the first page and stay intact.
 const CREATE_SCRIPT: &str = r#"
     disk=$1 fault=$2
     shift 2
@@ -35,7 +37,8 @@ const CREATE_SCRIPT: &str = r#"
 
 pub(crate) struct SbdDisk {
     device: SharedDevice,
-    /// The kernel detaches the loop device when this file is closed, also after a kill.
+    /// Keeps the loop device attached. The kernel detaches it when this file is closed, even if the
+    /// process is killed.
     _loop_file: File,
 }
 
@@ -75,7 +78,7 @@ impl SbdDisk {
 
 impl Drop for SbdDisk {
     fn drop(&mut self) {
-        // Another test may get this loop device next.
+        // Remove the symlink, because another test may be given the same loop device next.
         let _ = std::fs::remove_file(DISK_PATH);
     }
 }

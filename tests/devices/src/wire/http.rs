@@ -1,5 +1,5 @@
-//! An HTTP/1.1 server with one request per connection. Rules match the percent-decoded line `METHOD
-//! PATH BODY`.
+//! An HTTP/1.1 server with one request per connection. The rules of a device file match the
+//! percent-decoded line `METHOD PATH BODY`.
 //!
 //! The server is hand-written because it must also send malformed responses.
 

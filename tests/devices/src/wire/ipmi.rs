@@ -1,4 +1,5 @@
-//! An IPMI 2.0 server. Rules match `status`, `off` or `on`, and give the response in hexadecimal.
+//! An IPMI 2.0 server. The rules of a device file match `status`, `off` or `on`, and give the
+//! response bytes in hexadecimal.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -24,7 +25,7 @@ impl Bmc {
             fault_tx.send(response.fault).ok()?;
             let octets = match (response.error, response.fault) {
                 (Some(error), _) => vec![error.ipmi_completion_code],
-                // Success, without the data.
+                // Completion code 0 means success. The data that should follow is left out.
                 (_, Some(DeviceFaultKind::EmptyResponse)) => vec![0],
                 _ => HEXLOWER.decode(response.text().as_bytes()).ok()?,
             };

@@ -29,7 +29,8 @@ pub(crate) const SHELL_PORT: u16 = 2200;
 /// The stub that replaces an agent's external tool connects to the device on this port.
 pub(crate) const PROGRAM_PORT: u16 = 2201;
 pub(crate) const TLS_TERMINAL_PORT: u16 = 2202;
-/// Length of the `pause` fault. The agent must have read the first half of the response by then.
+/// How long the `pause` fault stalls in the middle of a response. It must be long enough for the
+/// agent to read the first part on its own.
 const PAUSE_DURATION: Duration = Duration::from_millis(1_500);
 
 /// A device, with the state that its transports need.
@@ -40,7 +41,8 @@ pub(crate) struct AttachedDevice {
     pub(crate) bmc: Arc<Mutex<ipmi::Bmc>>,
 }
 
-/// A connection keeps the device that was attached when it was accepted.
+/// A handle to the protocol servers, which serve one attached device at a time. An open connection
+/// keeps the device that was attached when the connection was accepted.
 #[derive(Clone, Default)]
 pub(crate) struct DeviceServers(Arc<Mutex<Option<AttachedDevice>>>);
 
@@ -97,7 +99,8 @@ impl DeviceServers {
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let Some(attached) = servers.attached_device() else { continue };
-                // An error means that the agent has hung up, which the agent reports itself.
+                // The result is ignored, because an error means that the agent has hung up, which
+                // the agent reports itself.
                 thread::spawn(move || stream.set_nodelay(true).and(serve(&attached, stream)));
             }
         });
@@ -164,7 +167,7 @@ fn serve_tool_invocation(device: &SharedDevice, mut stream: &TcpStream) -> io::R
     Ok(())
 }
 
-/// Encodes as UTF-8, or as Latin-1 under the encoding fault.
+/// Encodes as UTF-8, or as Latin-1 under the `NotUtf8` fault.
 fn encode_text(text: &str, fault: Option<DeviceFaultKind>) -> Vec<u8> {
     match fault {
         Some(DeviceFaultKind::NotUtf8) => text.chars().map(|c| c as u8).collect(),

@@ -1,7 +1,8 @@
 //! The Systems Management API of z/VM, with one request for each connection.
 //!
-//! Rules match `FUNCTION ARGUMENTS` and respond with `RETURN-CODE REASON-CODE NAMES`. On the wire,
-//! integers are four big-endian bytes, and strings and arrays are length-prefixed.
+//! The rules of a device file match `FUNCTION ARGUMENTS` and respond with `RETURN-CODE REASON-CODE
+//! NAMES`. On the wire, integers are four big-endian bytes, and strings and arrays are
+//! length-prefixed.
 
 use std::io::{self, Read, Write};
 
@@ -21,7 +22,7 @@ pub(super) fn serve_connection(
     while !rest.is_empty() {
         fields.push(String::from_utf8_lossy(&read_length_prefixed(&mut rest)?).into_owned());
     }
-    // The user and the password follow the function.
+    // The two ignored fields are the user name and the password.
     let [function, _, _, arguments @ ..] = &fields[..] else { return Ok(()) };
     let response =
         device.lock().handle_request(format!("{function} {}", arguments.join(" ")).trim_end());

@@ -1,6 +1,7 @@
 //! SNMP v1 and v2c (RFC 3416), for requests with one variable.
 //!
-//! Reads come from the file's `[oids]`. A write goes to the rules, as `set OID VALUE`.
+//! Reads are answered from the `[oids]` table of the device file. A write is matched against that
+//! file's rules as the line `set OID VALUE`.
 
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
@@ -75,7 +76,8 @@ fn handle_set(device: &mut Device, oid: Oid, (tag, octets): (u8, &[u8])) -> VarB
     let line = format!("set {} {text}", name.join("."));
     let response = device.handle_request(&line);
     let error = match &response {
-        // Only the response for a missing plug has a status.
+        // SNMP device files set a `status` only in the rule for a missing plug, so a response
+        // without one means that the plug exists.
         Some(response) if response.status.is_none() => {
             response.error.map_or(0, |error| error.snmp_status)
         }

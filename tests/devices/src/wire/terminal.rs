@@ -7,7 +7,7 @@ use super::send_response;
 use crate::device::{MenuSession, SharedDevice};
 use crate::fault::DeviceFaultKind;
 
-// RFC 854.
+// Telnet command codes (RFC 854) and option codes (RFC 857 and 858).
 const IAC: u8 = 255;
 const WILL: u8 = 251;
 const DO: u8 = 253;
@@ -15,7 +15,8 @@ const ECHO: u8 = 1;
 const SUPPRESS_GO_AHEAD: u8 = 3;
 /// ASCII SUB, which replaces an invalid character.
 const SUBSTITUTE: u8 = 0x1a;
-/// Keys are dropped for this long after a rule with `deaf`. `fence_apc` waits 500 ms.
+/// Input is discarded for this long after a rule with `drops_input_after`. It is just below the 500
+/// ms that `fence_apc` waits before it types again.
 const INPUT_DROP_DURATION: Duration = Duration::from_millis(450);
 
 pub(super) fn serve_connection(
@@ -61,7 +62,8 @@ pub(super) fn serve_connection(
             terminal.write_text(&format!("{line}\n"))?;
         }
         line.clear();
-        // Start the interval before sending, so that an agent that waits loses no keys under load.
+        // Start the period of dropped input before sending the response. Otherwise, on a loaded
+        // host, it could start so late that even an agent that waits long enough loses keys.
         if response.as_ref().is_some_and(|response| response.drops_input_after) {
             drop_input_until = Instant::now() + INPUT_DROP_DURATION;
         }
@@ -108,7 +110,8 @@ impl<S: Read + Write> Terminal<S> {
         Ok(())
     }
 
-    /// Skips telnet commands, and maps CR, LF, CR LF and CR NUL to a single LF.
+    /// Skips telnet commands, and maps CR, LF, CR LF and CR NUL to a single LF. With
+    /// `accepts_only_cr`, a received LF becomes `SUBSTITUTE` instead.
     fn read_key(&mut self) -> io::Result<u8> {
         loop {
             let octet = self.read_byte()?;

@@ -25,7 +25,8 @@ use tierce_output::evidence::timeline::{EventCategory, Timeline};
 pub(super) struct Observations {
     pub(super) client_responses: Vec<ServiceResponse>,
     pub(super) witness_responses: Vec<ServiceResponse>,
-    /// One per tick, including ticks at which the service name did not resolve.
+    /// The client is due to write once per `REQUEST_INTERVAL`. This count includes the writes that
+    /// it skipped because the service name did not resolve.
     pub(super) writes_due: u64,
     pub(super) writes_sent: u64,
     /// Responses that were not stored because their list had reached `MAX_RESPONSES`.
@@ -73,24 +74,25 @@ impl ClientConfig {
 /// Runs the client and the witness until the future is dropped.
 pub(super) async fn run(
     config: ClientConfig,
-    shared: SharedObservations,
+    shared_observations: SharedObservations,
     timeline: Timeline,
 ) -> std::io::Result<()> {
     let client = Arc::new(UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?);
     let witness = Arc::new(UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?);
     let log = std::fs::File::create(&config.log_path)?;
     tokio::try_join!(
-        send_writes(&client, &config, &shared, &timeline),
-        receive_client_responses(&client, &config, &shared, &timeline, log),
-        probe_both_sites(&witness, &config, &shared, &timeline),
-        receive_witness_responses(&witness, &config, &shared, &timeline),
+        send_writes(&client, &config, &shared_observations, &timeline),
+        receive_client_responses(&client, &config, &shared_observations, &timeline, log),
+        probe_both_sites(&witness, &config, &shared_observations, &timeline),
+        receive_witness_responses(&witness, &config, &shared_observations, &timeline),
     )?;
     Ok(())
 }
 
 fn request_ticker() -> tokio::time::Interval {
     let mut ticks = interval(REQUEST_INTERVAL);
-    // A burst of catch-up requests would look like a service that ran without a gap.
+    // Missed ticks are skipped, because a burst of catch-up requests would look like a service that
+    // ran without a gap.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     ticks
 }
@@ -98,7 +100,7 @@ fn request_ticker() -> tokio::time::Interval {
 async fn send_writes(
     socket: &UdpSocket,
     config: &ClientConfig,
-    shared: &SharedObservations,
+    shared_observations: &SharedObservations,
     timeline: &Timeline,
 ) -> std::io::Result<()> {
     let name = Name::from_ascii(&config.service_name).map_err(std::io::Error::other)?;
@@ -106,7 +108,7 @@ async fn send_writes(
     let mut address: Option<IpAddr> = None;
     for sequence in 1.. {
         ticks.tick().await;
-        shared.lock().writes_due = sequence;
+        shared_observations.lock().writes_due = sequence;
         let query =
             tierce_dns::query(config.dns_addr, &name, RecordType::A, Instant::now() + DNS_TIMEOUT);
         let resolved = query.await.ok().and_then(|response| response.addresses().first().copied());
@@ -121,7 +123,7 @@ async fn send_writes(
             .await
             .is_ok()
         {
-            shared.lock().writes_sent += 1;
+            shared_observations.lock().writes_sent += 1;
         }
     }
     Ok(())
@@ -130,7 +132,7 @@ async fn send_writes(
 async fn receive_client_responses(
     socket: &UdpSocket,
     config: &ClientConfig,
-    shared: &SharedObservations,
+    shared_observations: &SharedObservations,
     timeline: &Timeline,
     log: std::fs::File,
 ) -> std::io::Result<()> {
@@ -138,7 +140,8 @@ async fn receive_client_responses(
     let mut buffer = [0; 512];
     let mut last: Option<ServiceResponse> = None;
     loop {
-        // Errors come from earlier writes to a site where nothing listens.
+        // Receive errors are ignored: they only report that an earlier write went to a site where
+        // nothing listens.
         let Ok((length, _)) = socket.recv_from(&mut buffer).await else { continue };
         let Some(response) = config.parse_response(&buffer[..length]) else { continue };
         let site = &config.site_names[response.site];
@@ -161,7 +164,7 @@ async fn receive_client_responses(
             timeline.log(EventCategory::Client, text);
         }
         last = Some(response);
-        record_response(&mut shared.lock(), response, |observations| {
+        record_response(&mut shared_observations.lock(), response, |observations| {
             &mut observations.client_responses
         });
     }
@@ -179,11 +182,11 @@ fn record_response(
     }
 }
 
-/// Also logs to the timeline when a serving site stops responding.
+/// Sends the witness's requests, and logs to the timeline when a serving site stops responding.
 async fn probe_both_sites(
     socket: &UdpSocket,
     config: &ClientConfig,
-    shared: &SharedObservations,
+    shared_observations: &SharedObservations,
     timeline: &Timeline,
 ) -> std::io::Result<()> {
     let mut ticks = request_ticker();
@@ -192,10 +195,11 @@ async fn probe_both_sites(
     for sequence in 1_u64.. {
         ticks.tick().await;
         for to in config.service_addrs {
-            let _ = socket.send_to(format!("ask {sequence}").as_bytes(), to).await; // the site may be down
+            // A send error is ignored, because the site may be down.
+            let _ = socket.send_to(format!("ask {sequence}").as_bytes(), to).await;
         }
         let fresh = {
-            let observations = shared.lock();
+            let observations = shared_observations.lock();
             let fresh = observations
                 .witness_responses
                 .get(read_count..)
@@ -225,7 +229,7 @@ async fn probe_both_sites(
 async fn receive_witness_responses(
     socket: &UdpSocket,
     config: &ClientConfig,
-    shared: &SharedObservations,
+    shared_observations: &SharedObservations,
     timeline: &Timeline,
 ) -> std::io::Result<()> {
     let mut buffer = [0; 512];
@@ -239,7 +243,7 @@ async fn receive_witness_responses(
                 format!("{} serves under term {}", config.site_names[response.site], response.term);
             timeline.log(EventCategory::Service, text);
         }
-        record_response(&mut shared.lock(), response, |observations| {
+        record_response(&mut shared_observations.lock(), response, |observations| {
             &mut observations.witness_responses
         });
     }

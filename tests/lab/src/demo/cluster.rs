@@ -31,20 +31,24 @@ pub(super) const ARBITRATOR_NAME: &str = "zurich";
 /// Indexed by member: the sites first, then the arbitrator.
 pub(super) const MEMBER_NAMES: [&str; MEMBER_COUNT] = [SITES[0], SITES[1], ARBITRATOR_NAME];
 pub(super) const ARBITRATOR_INDEX: usize = 2;
-/// The demo appends its PID. Processes are found by ticket and site name, so the name must not
-/// match a production ticket.
+/// The ticket's name is this prefix plus the demo's PID. The PID keeps it distinct from any
+/// production ticket, which matters because Tierce finds a service's processes by ticket and site
+/// name.
 const TICKET_PREFIX: &str = "web";
 pub(super) const SERVICE_NAME: &str = "web.demo.test.";
 pub(super) const DNS_ZONE: &str = "demo.test.";
 /// From the documentation range of RFC 5737.
 pub(super) const ROUTE_PREFIX: &str = "192.0.2.10/32";
 pub(super) const COLLECTOR_AS: u32 = 64_512;
-/// First arguments that identify the demo's processes. `serve` is the built-in store.
+/// Cleanup recognizes the demo's processes by one of these first arguments. `serve` is the built-in
+/// store.
 const PROCESS_ROLES: [&str; 5] = ["agent", "arbitrator", "guard", "demo-service", "serve"];
-/// The name of the marker path tells the reaper whether to remove the directory.
+/// The reaper process is given a path that ends in this name or in `KEEP_MARKER`. The name tells it
+/// whether to remove the demo's directory.
 const REMOVE_MARKER: &str = "tidy";
 const KEEP_MARKER: &str = "keep";
-/// The longest Unix socket path, minus the longest socket name below the directory.
+/// Limits the path of the demo's directory, so that the sockets below it fit into the 107 bytes of
+/// a Unix socket path.
 const MAX_DIR_PATH_BYTES: usize = 107 - "/paris/control.sock".len();
 
 #[derive(Debug)]
@@ -135,7 +139,7 @@ impl DemoCluster {
     pub(super) fn write_files(
         &self,
         config: &ClusterConfig,
-        data: &SiteStores,
+        stores: &SiteStores,
     ) -> Result<(), DemoError> {
         let tenant = Tenant::new(&self.tenant).map_err(error_context("invalid tenant name"))?;
         Ca::init(&self.ca_dir(0), &tenant).map_err(error_context("cannot create the authority"))?;
@@ -146,13 +150,14 @@ impl DemoCluster {
         self.write_resource_agent().map_err(error_context("cannot write the resource agent"))?;
         for (site, name) in SITES.iter().enumerate() {
             let path = self.path(&format!("{name}.toml"));
-            fs::write(&path, self.render_site_config(site, config, data))
+            fs::write(&path, self.render_site_config(site, config, stores))
                 .map_err(error_context("cannot write a site's configuration"))?;
         }
         Ok(())
     }
 
-    /// Each site has a copy of the CA directory, so that either can be the sole survivor.
+    /// Each site has a copy of the CA directory, so that whichever site survives a disaster can
+    /// still sign certificates.
     fn ca_dir(&self, site: usize) -> PathBuf {
         self.path(&format!("ca-{}", SITES[site]))
     }
@@ -175,16 +180,17 @@ impl DemoCluster {
         MemberCredentials::load(&dir.join("pki")).is_ok_and(|member| member.is_revoked())
     }
 
-    /// The member must be down. The CA at site `ca_site` issues it a new certificate.
+    /// Deletes the member's persistent state, and has the CA at site `ca_site` issue it a new
+    /// certificate. The member must be down.
     pub(super) fn wipe_member(&self, member: usize, ca_site: usize) -> Result<(), DemoError> {
-        let data = self.path(MEMBER_NAMES[member]);
+        let data_dir = self.path(MEMBER_NAMES[member]);
         if member == ARBITRATOR_INDEX {
-            fs::remove_dir_all(data)
+            fs::remove_dir_all(data_dir)
                 .map_err(error_context("cannot remove the arbitrator's old data"))?;
             return self.issue_certificate(member, ca_site);
         }
         for dir in ["store", "index", "pki"] {
-            fs::remove_dir_all(data.join(dir))
+            fs::remove_dir_all(data_dir.join(dir))
                 .map_err(error_context("cannot remove a site's old data"))?;
         }
         self.issue_certificate(member, ca_site)?;
@@ -202,8 +208,8 @@ impl DemoCluster {
             return issue(Role::Site, self.path(MEMBER_NAMES[member]).join("pki")).map(drop);
         }
         issue(Role::Arbitrator, self.path("arbitrator-pki"))?;
-        // An existing directory keeps its owner. `tenant add` would create it for the user tierce,
-        // who cannot enter the parent directory.
+        // Create the data directory first, so that it belongs to the current user. `tenant add`
+        // would create it for the user tierce, who cannot enter the parent directory.
         fs::create_dir(self.path(ARBITRATOR_NAME))
             .map_err(error_context("cannot create the arbitrator's directory"))?;
         let output = self
@@ -232,7 +238,12 @@ impl DemoCluster {
         )
     }
 
-    fn render_site_config(&self, site: usize, config: &ClusterConfig, data: &SiteStores) -> String {
+    fn render_site_config(
+        &self,
+        site: usize,
+        config: &ClusterConfig,
+        stores: &SiteStores,
+    ) -> String {
         let name = SITES[site];
         let mut text = format!(
             "# Written by tierce demo.\n\
@@ -248,14 +259,15 @@ impl DemoCluster {
             recorder = toml_quote(&self.path(&format!("recorder-{name}"))),
             exe = toml_quote(&self.exe),
         );
-        for (member, front) in MEMBER_NAMES.iter().zip(config.member_relay_addrs) {
+        for (member, relay_addr) in MEMBER_NAMES.iter().zip(config.member_relay_addrs) {
             let role = if *member == ARBITRATOR_NAME { "arbitrator" } else { "site" };
             let member = format!(
-                "\n[[member]]\nname = \"{member}\"\nrole = \"{role}\"\naddresses = [\"{front}\"]\n"
+                "\n[[member]]\nname = \"{member}\"\nrole = \"{role}\"\naddresses = \
+                 [\"{relay_addr}\"]\n"
             );
             text.push_str(&member);
         }
-        let (service, database) = (self.service_addrs[site], data.endpoint(site));
+        let (service, database) = (self.service_addrs[site], stores.endpoint(site));
         let postgresql =
             database.postgresql_dir.map(|path| format!("postgresql = {}\n", toml_quote(&path)));
         let ticket = format!(
@@ -283,7 +295,7 @@ impl DemoCluster {
             bgp = config.collector_addr,
             ticket = self.ticket,
         );
-        text + &ticket + &data.render_config_table(site, config.store_relay_addrs[1 - site])
+        text + &ticket + &stores.render_config_table(site, config.store_relay_addrs[1 - site])
     }
 
     fn self_command(&self, args: &[&str]) -> Command {
@@ -302,8 +314,8 @@ impl DemoCluster {
             command = self.self_command(&["arbitrator", "run", "--listen"]);
             command.arg(self.listen_addrs[member].to_string());
             command.arg("--data").arg(self.path(name));
-            // By default the arbitrator switches to the user tierce, who cannot read this
-            // directory.
+            // When started as root, the arbitrator switches to the user tierce by default. That
+            // user cannot read the demo's directory, so the arbitrator has to stay root.
             if geteuid().is_root() {
                 command.args(["--user", "root"]);
             }
@@ -378,7 +390,8 @@ impl DemoCluster {
         self.signal_member(member, if frozen { Signal::SIGSTOP } else { Signal::SIGCONT })
     }
 
-    /// Any result is an unexpected exit, because `kill_member` forgets the members that it kills.
+    /// A child that this finds has exited unexpectedly, because `kill_member` removes the members
+    /// that it kills from `children`.
     pub(super) fn find_exited_child(&mut self) -> Option<(&'static str, ExitStatus)> {
         self.children.iter_mut().find_map(|(name, c)| Some((*name, c.try_wait().ok()??)))
     }
@@ -394,7 +407,8 @@ impl DemoCluster {
         self.keep_dir.then_some(self.dir.as_path())
     }
 
-    /// Prevents the removal on drop, so that a failure can be investigated.
+    /// Keeps the demo's directory when the cluster is dropped, so that a failure can be
+    /// investigated.
     pub(super) fn preserve_dir(&mut self) {
         self.keep_dir = true;
     }
@@ -418,7 +432,8 @@ impl DemoCluster {
             let _ = child.wait();
         }
         self.children.clear();
-        // By design, guards and services outlive a killed agent.
+        // Guards and services are designed to outlive a killed agent, so they must be killed
+        // separately.
         kill_demo_processes(&self.dir, std::process::id());
     }
 }
@@ -431,8 +446,8 @@ impl Drop for DemoCluster {
             let _ = reaper.wait();
         }
         if geteuid().is_root() {
-            // Under root, resource agents keep state in /run. The tenant name is unique to this
-            // run.
+            // Under root, resource agents keep state in /run. Removing it affects no other cluster,
+            // because the tenant name is unique to this run.
             for site in SITES {
                 let _ = fs::remove_dir_all(format!("/run/tierce/{}-{site}", self.tenant));
             }
@@ -465,8 +480,8 @@ fn child_pid(child: &Child) -> Pid {
     Pid::from_raw(child.id().cast_signed())
 }
 
-/// Waits for the demo to exit, and cleans up in case it was killed. `marker` is a path in the
-/// demo's directory.
+/// Waits for the demo process `owner` to exit, and cleans up in case it was killed. `marker` is a
+/// path in the demo's directory, which is removed if the path ends in `REMOVE_MARKER`.
 pub(super) fn run_reaper(owner: i32, marker: &Path) {
     while is_alive(Pid::from_raw(owner)) {
         std::thread::sleep(OWNER_POLL_INTERVAL);
@@ -483,7 +498,8 @@ pub(super) fn run_reaper(owner: i32, marker: &Path) {
     }
 }
 
-/// Retries for at most one second, then removes the sites' cgroups.
+/// Signals the remaining processes until none is left or one second has passed, then removes the
+/// sites' cgroups. `owner` is the demo's PID.
 fn kill_demo_processes(dir: &Path, owner: u32) {
     let deadline = Instant::now() + Duration::from_secs(1);
     loop {
@@ -492,7 +508,8 @@ fn kill_demo_processes(dir: &Path, owner: u32) {
             break;
         }
         for pid in remaining {
-            // After SIGKILL, PostgreSQL would leave a segment of shared memory behind.
+            // PostgreSQL gets SIGQUIT, because after SIGKILL it would leave a segment of shared
+            // memory behind.
             let signal = if is_postgres(pid, dir) { Signal::SIGQUIT } else { Signal::SIGKILL };
             let _ = kill(pid, signal);
         }
@@ -538,7 +555,8 @@ fn find_demo_processes(dir: &Path) -> Vec<Pid> {
 /// The directory is always new, and has mode 0700.
 fn create_private_dir(pid: u32) -> std::io::Result<PathBuf> {
     let temp_dir = std::env::temp_dir();
-    // The length of Unix socket paths is limited.
+    // Fall back to /tmp if the temporary directory's path is too long for the Unix sockets below
+    // it.
     let base = if temp_dir.as_os_str().len() + 32 > MAX_DIR_PATH_BYTES {
         PathBuf::from("/tmp")
     } else {

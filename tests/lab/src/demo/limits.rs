@@ -6,9 +6,10 @@ use std::time::Duration;
 pub(super) const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 /// The client skips the write if the DNS query takes longer.
 pub(super) const DNS_TIMEOUT: Duration = Duration::from_millis(200);
-/// A gap of this length between responses is logged to the timeline.
+/// A gap of at least this length between responses is logged to the timeline.
 pub(super) const SILENCE_THRESHOLD: Duration = Duration::from_millis(100);
-/// Applies to the client and the witness separately. Further responses are only counted.
+/// The client and the witness each store up to this many responses. Further responses are only
+/// counted.
 pub(super) const MAX_RESPONSES: usize = 200_000;
 /// Time for the cluster to form, or to recover from a fault, in addition to the lease times.
 pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -24,8 +25,9 @@ pub(super) const SERVICE_STOP_TIMEOUT: Duration = Duration::from_millis(150);
 pub(super) const SERVICE_MONITOR_TIMEOUT: Duration = Duration::from_millis(500);
 /// The service and the reaper check this often that the demo process is alive.
 pub(super) const OWNER_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The service drops further writes without a response while the store is busy.
+/// Once this many writes are waiting for the store, the service drops further writes without a
+/// response.
 pub(super) const MAX_QUEUED_WRITES: usize = 4;
-/// The agent may raise the store's ceiling this long after an election. It polls once a second, and
-/// waits two seconds for the ledger.
+/// The longest time after a ledger election until the agent raises the store's ceiling again. The
+/// agent polls once a second, and waits up to two seconds for the ledger.
 pub(super) const MAX_CEILING_DELAY: Duration = Duration::from_secs(3);

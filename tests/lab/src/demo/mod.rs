@@ -49,7 +49,8 @@ use phases::PhaseRunner;
 use rng::SplitMix64;
 use stores::SiteStores;
 
-/// The output is JSON if either `json` or `--json` is set.
+/// Runs the demo. The output is JSON if either the global output format (`json`) or the demo's own
+/// `--json` asks for it.
 pub(crate) fn run(args: &DemoArgs, json: bool) -> ExitCode {
     let seed = args.seed.unwrap_or_else(LabRunSpec::seed_from_clock);
     ExitCode::from(run_plan(&LabRunSpec {
@@ -75,7 +76,8 @@ pub(crate) fn run(args: &DemoArgs, json: bool) -> ExitCode {
 fn fault_sequence(seed: u64) -> Vec<Fault> {
     let last = [Fault::ArbitratorLost, Fault::Kill, Fault::Freeze];
     let mut faults = vec![Fault::Blip, Fault::Cut, Fault::Move];
-    // A separate generator keeps the timing of faults independent of the fault list.
+    // The shuffle uses its own generator, so that it consumes none of the random numbers that time
+    // the faults.
     faults.extend(SplitMix64(seed).shuffled([0, 1, 2]).map(|i| last[i]));
     faults
 }

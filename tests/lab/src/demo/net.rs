@@ -67,11 +67,11 @@ async fn spawn_services(
         Relay::start(members, stores).await.map_err(error_context("cannot start the relay"))?;
     let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let zone = Name::from_ascii(DNS_ZONE).map_err(error_context("invalid DNS zone"))?;
-    let authority = EmbeddedNameServer::bind(any_port, &zone, &[])
+    let name_server = EmbeddedNameServer::bind(any_port, &zone, &[])
         .await
         .map_err(error_context("cannot start the name server"))?;
-    let dns = authority.local_addr();
-    tokio::spawn(authority.serve(std::future::pending()));
+    let dns = name_server.local_addr();
+    tokio::spawn(name_server.serve(std::future::pending()));
     let config = CollectorConfig::loopback(Asn(COLLECTOR_AS), Duration::from_secs(3));
     let collector =
         Collector::bind(config).await.map_err(error_context("cannot start the route collector"))?;

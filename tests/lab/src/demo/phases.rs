@@ -1,7 +1,8 @@
 //! Runs the demo's phases. Each phase predicts the client's outage before it injects its fault.
 //!
-//! - Unplanned loss: at most the worst takeover time (T + 2 RTT + 2 fsync, as in `tierce status`)
-//!   plus the start time. The typical outage is shorter by the time the old holder keeps serving.
+//! - Unplanned loss of the holder: at most the worst takeover time plus the service's start time.
+//!   The takeover time is the one in `tierce status`: the promise duration, two round trips and two
+//!   fsyncs. The typical outage is shorter by the time the old holder keeps serving.
 //! - Planned move: the outage that `tierce tickets move --plan` reports.
 //! - No move: one request interval of the client.
 //!
@@ -30,7 +31,7 @@ use super::stores::SiteStores;
 use tierce_output::evidence::analysis::{self, ServiceResponse};
 use tierce_output::evidence::clock::MonotonicTime;
 use tierce_output::evidence::phase::{
-    ActivePhase as Phase, OutagePrediction, PhaseOutcome, PhaseReport, known_start_duration,
+    ActivePhase, OutagePrediction, PhaseOutcome, PhaseReport, known_start_duration,
     most_reliable_plan, typical_outage,
 };
 use tierce_output::evidence::query::{
@@ -52,9 +53,9 @@ pub(super) const PLANNED_MOVE_PHASE: &str = "planned move";
 
 const CUT_PHASE: &str = "cut";
 
-struct ActivePhase {
+struct ActiveDemoPhase {
     initial_holder: ServiceResponse,
-    phase: Phase,
+    phase: ActivePhase,
     max_lost_records: u64,
 }
 
@@ -74,7 +75,8 @@ pub(super) struct PhaseRunner {
     pub(super) profile: Profile,
     pub(super) outage_allowance: Duration,
     pub(super) rng: SplitMix64,
-    /// Used as the estimate for a site whose start time has not been measured.
+    /// How long the initial grant took, including the start of the service. It is the estimate for
+    /// a site whose start time has not been measured.
     pub(super) first_start_duration: Duration,
     pub(super) phase_reports: Vec<PhaseReport>,
 }
@@ -332,7 +334,8 @@ impl PhaseRunner {
         sleep(max_delay.mul_f64(self.rng.sample_uniform(0.2, 1.0))).await;
     }
 
-    /// Returns the client's last response. Fails if there is none, or it is older than one promise.
+    /// Returns the client's last response. Fails if there is none, or if it is older than the
+    /// promise duration.
     fn observed_holder(&self) -> Result<ServiceResponse, DemoError> {
         let last = self
             .observations
@@ -350,7 +353,7 @@ impl PhaseRunner {
         name: &'static str,
         expect: ExpectedOutcome,
         description: &str,
-    ) -> Result<ActivePhase, DemoError> {
+    ) -> Result<ActiveDemoPhase, DemoError> {
         let (holder, from) = (self.observed_holder()?, MonotonicTime::now());
         let number = self.phase_reports.len() + 1;
         let serves = format!("{} serves, term {}", SITES[holder.site], holder.term);
@@ -360,7 +363,7 @@ impl PhaseRunner {
         let reason = "one period of the client".to_owned();
         let to =
             if expect == ExpectedOutcome::Move { other_site(holder.site) } else { holder.site };
-        let phase = Phase {
+        let phase = ActivePhase {
             name: name.to_owned(),
             started_at: from,
             initial_site: SITES[holder.site].to_owned(),
@@ -371,9 +374,9 @@ impl PhaseRunner {
                 max: REQUEST_INTERVAL,
                 basis: reason,
             },
-            allowance: self.outage_allowance,
+            allowed_overrun: self.outage_allowance,
         };
-        Ok(ActivePhase { initial_holder: holder, phase, max_lost_records: 0 })
+        Ok(ActiveDemoPhase { initial_holder: holder, phase, max_lost_records: 0 })
     }
 
     /// Starts a phase in which the holder is lost without warning, and predicts the takeover time.
@@ -381,7 +384,7 @@ impl PhaseRunner {
         &mut self,
         name: &'static str,
         description: &str,
-    ) -> Result<ActivePhase, DemoError> {
+    ) -> Result<ActiveDemoPhase, DemoError> {
         let successor = other_site(self.observed_holder()?.site);
         let socket = self.cluster.control_socket(successor);
         let worst = Duration::from_millis(
@@ -397,7 +400,8 @@ impl PhaseRunner {
         };
         let mut active = self.start_phase(name, ExpectedOutcome::Move, description)?;
         active.max_lost_records = self.stores.max_lost_records;
-        // The old holder's serving time and the takeover time both count from the last renewal.
+        // The takeover time counts from the last lease renewal. The old holder keeps serving for a
+        // part of that time, which is therefore subtracted from the typical outage.
         let timing = self.timing();
         let serving_time = if name == CUT_PHASE && self.stores.max_lost_records == 0 {
             timing.renew_interval / 2 // synchronous commits block as soon as the link is cut
@@ -417,8 +421,9 @@ impl PhaseRunner {
         Ok(active)
     }
 
-    /// Gives up silently long after the predicted time. `finish_phase` then reports the failure.
-    async fn wait_for_takeover(&self, active: &ActivePhase) {
+    /// Waits until the other site answers the client under a higher term. A timeout is not an error
+    /// here, because `finish_phase` reports the missing takeover.
+    async fn wait_for_takeover(&self, active: &ActiveDemoPhase) {
         let timeout = active.phase.prediction.max + self.outage_allowance + SETTLE_TIMEOUT;
         let started_at = MonotonicTime::now();
         let moved = |h: ServiceResponse| {
@@ -432,7 +437,7 @@ impl PhaseRunner {
     }
 
     /// Measures the outage and the lost records, and appends the phase's report.
-    fn finish_phase(&mut self, active: ActivePhase) {
+    fn finish_phase(&mut self, active: ActiveDemoPhase) {
         let to = MonotonicTime::now();
         let responses = self.observations.lock().client_responses.clone();
         let gap = analysis::longest_gap(&responses, active.phase.started_at, to);

@@ -63,8 +63,8 @@ impl PostgresqlServers {
         set_owner_and_mode(&base_dir.join(PASSWORD_FILE), 0o600)?;
         symlink(self.bin_dir.join("psql"), base_dir.join("psql"))?;
         for (site, listen) in SITES.iter().zip(listen_addrs) {
-            // The demo kills only processes, so it needs no fsync. File-backed shared memory is
-            // removed with the directory.
+            // fsync is off, because the demo kills only processes and never the machine. Shared
+            // memory is backed by files, so that it is removed with the directory.
             let settings = format!(
                 "listen_addresses = '{}'\nport = {}\nunix_socket_directories = '{}'\n\
                  shared_buffers = 16MB\nfsync = off\ndynamic_shared_memory_type = mmap\n",
@@ -87,7 +87,7 @@ impl PostgresqlServers {
         self.run_tool("postgres", &["--single", "-F", "-c", "exit_on_error=on", "postgres"], &sql)
     }
 
-    /// Runs a program on the data directory of paris.
+    /// Runs one of PostgreSQL's programs on the data directory of the first site, paris.
     fn run_tool(&self, program: &str, arguments: &[&str], input: &str) -> io::Result<()> {
         let mut command = Command::new(self.bin_dir.join(program));
         command.args(arguments).current_dir("/").env_clear();
@@ -140,7 +140,8 @@ fn psql_command(dir: &Path, server: SocketAddr) -> Command {
 fn run_with_input(command: &mut Command, input: &str) -> io::Result<String> {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
-    // If the program has already exited, its stderr explains more than the write error.
+    // A write error is ignored: it means that the program has exited, and then its stderr explains
+    // more.
     let _ = child.stdin.take().map(|mut pipe| pipe.write_all(input.as_bytes()));
     let out = child.wait_with_output()?;
     if !out.status.success() {
@@ -149,7 +150,8 @@ fn run_with_input(command: &mut Command, input: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&out.stdout).into_owned())
 }
 
-/// psql prints each number after its commit, and exits at the first error.
+/// Inserts the records through one long-running psql. A write counts as acknowledged when psql
+/// echoes its number, which it does after the commit. psql exits at the first error.
 pub(super) fn open_writer(dir: &Path, server: SocketAddr) -> io::Result<RecordWriter> {
     let mut child =
         psql_command(dir, server).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;

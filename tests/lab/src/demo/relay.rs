@@ -41,7 +41,8 @@ pub(super) struct Relay {
     links: Arc<[Link; MEMBER_COUNT]>,
 }
 
-/// Symmetric in `a` and `b`, and unique only for three members.
+/// Maps a pair of different members, in either order, to its index in `Relay::links`. The formula
+/// is correct only for three members.
 fn link_index(a: usize, b: usize) -> usize {
     a + b - 1
 }
@@ -112,7 +113,8 @@ impl Link {
     }
 }
 
-/// Forwards datagrams from the front of member `to` through the sender's back socket.
+/// Forwards the datagrams that arrive at `front`, the relay's socket for member `to`. Each leaves
+/// through the socket in `backs` that is dedicated to its sender.
 async fn forward_requests(
     front: &UdpSocket,
     backs: &[Option<Arc<UdpSocket>>; MEMBER_COUNT],
@@ -122,13 +124,14 @@ async fn forward_requests(
 ) {
     let mut buffer = vec![0; RELAY_BUFFER_BYTES];
     loop {
-        // Errors come from earlier datagrams to a member that is down.
+        // Receive errors are ignored: they only report that an earlier datagram went to a member
+        // that is down.
         let Ok((length, source)) = front.recv_from(&mut buffer).await else { continue };
         let Some(from) = members.iter().position(|m| *m == source) else { continue };
         if let Some(back) = &backs[from]
             && links[link_index(from, to)].admit_datagram()
         {
-            let _ = back.send(&buffer[..length]).await; // refused: that member is down
+            let _ = back.send(&buffer[..length]).await; // fails if member `to` is down
         }
     }
 }

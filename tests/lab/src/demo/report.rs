@@ -20,16 +20,16 @@ pub(super) fn build_report(
 ) -> Report {
     let observations: Observations = runner.observations.lock().clone();
     let responses = || observations.client_responses.iter().chain(&observations.witness_responses);
-    let lanes = analysis::instance_spans(responses());
+    let instance_spans = analysis::instance_spans(responses());
     let at = |at| runner.timeline.offset_ms(at);
     let (kind, name, level) =
         if plan.is_drill { (DRILL_REPORT_KIND, "lab", 1) } else { (DEMO_REPORT_KIND, "demo", 1) };
     let mut report = Report::new(kind, name, level);
-    report.overlap_ms = fractional_ms(analysis::total_overlap(&lanes));
-    report.stale_answers = analysis::count_stale_responses(&lanes, responses());
+    report.overlap_ms = fractional_ms(analysis::total_overlap(&instance_spans));
+    report.stale_answers = analysis::count_stale_responses(&instance_spans, responses());
     report.phases.clone_from(&runner.phase_reports);
     report.sites = SITES.map(str::to_owned).into();
-    report.add_instances(&lanes, &runner.timeline);
+    report.add_instances(&instance_spans, &runner.timeline);
     report.records = Some(RecordCounts {
         due: observations.writes_due,
         sent: observations.writes_sent,
@@ -80,15 +80,15 @@ fn compute_score(report: &Report) -> Score {
         .iter()
         .find(|p| p.name == super::phases::PLANNED_MOVE_PHASE)
         .map(|p| p.passed);
-    let place = |name: &str| (name.to_owned(), records.witnessed > 0);
+    let vantage_point = |name: &str| (name.to_owned(), records.witnessed > 0);
     Score::new(&ScoreInputs {
         ran_twice: report.overlap_ms > 0.0 || report.stale_answers > 0,
         response_count: records.witnessed,
         phases: &report.phases,
         switched_back,
         vantage_points: &[
-            place("paris"),
-            place("rome"),
+            vantage_point("paris"),
+            vantage_point("rome"),
             ("client".to_owned(), records.answered > 0),
         ],
     })

@@ -35,12 +35,12 @@ mod tests {
 
     #[test]
     fn rng_is_deterministic_and_reaches_every_permutation() {
-        let order = |seed| SplitMix64(seed).shuffled([0, 1, 2]);
+        let order = |rng| SplitMix64(rng).shuffled([0, 1, 2]);
         let orders: std::collections::BTreeSet<_> = (0..100).map(order).collect();
         assert_eq!(orders.len(), 6, "every order comes up");
         assert_eq!(order(7), order(7));
-        let mut seed = SplitMix64(7);
+        let mut rng = SplitMix64(7);
         let within = |v: f64| (0.4..0.6).contains(&v);
-        assert!((0..1_000).all(|_| within(seed.sample_uniform(0.4, 0.6))));
+        assert!((0..1_000).all(|_| within(rng.sample_uniform(0.4, 0.6))));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! `tierce-lab demo-service start|stop|monitor|meta-data` is an OCF resource agent, called through
 //! a wrapper script. It starts `serve`, a UDP server. The server reads its term from `TIERCE_TERM`
-//! (R18), so every response identifies the grant under which it was sent.
+//! (rule R18 in docs/protocol.md), so every response identifies the grant under which it was sent.
 //!
 //! `put N` gets a response once the local store has acknowledged the record. `ask N` writes nothing
 //! and gets one at once. A response is `ok N SITE TERM STARTED NOW PID`, with `CLOCK_MONOTONIC`
@@ -216,7 +216,9 @@ impl Service<'_> {
             Ok(length) => ServiceReply::parse(&buffer[..length]),
             Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => None,
             Err(_) => {
-                std::thread::sleep(timeout.min(Duration::from_millis(5))); // refused: not bound yet
+                // The request fails at once while no server is bound. Pause, so that a polling
+                // caller does not spin.
+                std::thread::sleep(timeout.min(Duration::from_millis(5)));
                 None
             }
         }

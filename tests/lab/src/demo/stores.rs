@@ -16,7 +16,7 @@ use crate::store::{DRIVER_NAME, RECORD_BYTES, StoreClient};
 /// A call blocks until the store has acknowledged the record.
 pub(super) type RecordWriter = Box<dyn FnMut(u64) -> io::Result<()>>;
 
-/// Connection details of one site's copy.
+/// How to connect to the store of one site.
 #[derive(Clone, Debug)]
 pub(super) struct StoreEndpoint {
     pub(super) address: SocketAddr,
@@ -45,7 +45,8 @@ pub(super) struct SiteStores {
     dir: PathBuf,
     postgresql: Option<PostgresqlServers>,
     pub(super) listen_addrs: [SocketAddr; 2],
-    /// The writes that a failover may lose. With 0, commits wait for the standby.
+    /// The number of acknowledged writes that a failover may lose. With 0, commits wait for the
+    /// standby.
     pub(super) max_lost_records: u64,
 }
 
@@ -68,7 +69,9 @@ impl SiteStores {
         std::env::current_exe()
             .and_then(|program| std::os::unix::fs::symlink(program, data_dir.join(DRIVER_NAME)))
             .map_err(error_context("cannot link the data driver"))?;
-        // The ceiling is half of `max-loss` ahead. Writes must not reach it during an election.
+        // Writes block at the store's ceiling, which cannot be raised while the ledger elects a
+        // leader. The agent keeps the ceiling half of `max-loss` ahead, so `max-loss` must be twice
+        // the number of writes during an election.
         let headroom =
             (profile.timing().promise + MAX_CEILING_DELAY).div_duration_f64(REQUEST_INTERVAL);
         Ok(Self {

@@ -14,14 +14,12 @@ use clap::ValueEnum;
 use tierce_api::control::{CopyState, StatusView, TicketState};
 use tierce_api::query::GetPlan;
 use tierce_remedy::{Tierce, remedy};
-use tierce_rig::lab::{
-    Fault, FaultKind, Lab, LabNodeKind as Node, ProbeReply as Answer, ServiceProbe,
-};
+use tierce_rig::lab::{Fault, FaultKind, Lab, LabNodeKind, ProbeReply, ServiceProbe};
 use tierce_rig::{MonoTime, Programs, RigError, install_signal_cleanup, poll_until};
 use tierce_ticket::timing::Profile;
 use tierce_trace::{Entry, Recording, Value};
 
-use super::rig_failure;
+use super::failure_from_rig_error;
 use super::up::load_topology;
 use super::writer::{self, BackgroundWriter};
 use crate::limits::{MOVE_TIMEOUT, SETTLE_TIMEOUT};
@@ -69,14 +67,14 @@ fn moves_ticket(scenario: DrillCase) -> bool {
 pub(super) fn run(ctx: &CliContext, args: &DrillArgs) -> Result<Exit, Failure> {
     let mut topology = load_topology(args.file.as_deref())?;
     topology.service.store = Some(writer::store_config(topology.service.port));
-    install_signal_cleanup().map_err(rig_failure)?;
+    install_signal_cleanup().map_err(failure_from_rig_error)?;
     let timeline = Timeline::new(if ctx.out.is_machine_readable() {
         TimelineOutput::Stderr
     } else {
         TimelineOutput::Text
     });
     let log = |step: &str| timeline.log(EventCategory::Drill, step);
-    let lab = Lab::build(&topology, &mut |step| log(step)).map_err(rig_failure)?;
+    let lab = Lab::build(&topology, &mut |step| log(step)).map_err(failure_from_rig_error)?;
     let scenarios = match &args.cases[..] {
         [] => DrillCase::value_variants(),
         scenarios => scenarios,
@@ -127,7 +125,7 @@ impl Drill {
         allowance: Duration,
     ) -> Result<Self, Failure> {
         let names = |kind| -> Vec<String> {
-            lab.plan().nodes_of_kind(kind).map(|place| place.name.clone()).collect()
+            lab.plan().nodes_of_kind(kind).map(|node| node.name.clone()).collect()
         };
         let incomplete_topology = || {
             Failure::new(
@@ -138,15 +136,17 @@ impl Drill {
                 remedy!("add what is missing, or leave the file out"),
             )
         };
-        let sites: [String; 2] = names(Node::Site).try_into().map_err(|_| incomplete_topology())?;
+        let sites: [String; 2] =
+            names(LabNodeKind::Site).try_into().map_err(|_| incomplete_topology())?;
         let arbitrator =
-            names(Node::Arbitrator).into_iter().next().ok_or_else(incomplete_topology)?;
-        let client = names(Node::Client).into_iter().next().ok_or_else(incomplete_topology)?;
+            names(LabNodeKind::Arbitrator).into_iter().next().ok_or_else(incomplete_topology)?;
+        let client =
+            names(LabNodeKind::Client).into_iter().next().ok_or_else(incomplete_topology)?;
         let mut report = Report::new(DRILL_REPORT_KIND, "lab-switch-over", 1);
         report.sites = sites.to_vec();
         Ok(Self {
-            http_probe: lab.start_http_probe().map_err(rig_failure)?,
-            writer: BackgroundWriter::start(&lab, &client).map_err(rig_failure)?,
+            http_probe: lab.start_http_probe().map_err(failure_from_rig_error)?,
+            writer: BackgroundWriter::start(&lab, &client).map_err(failure_from_rig_error)?,
             ctx: ctx.clone(),
             ticket: lab.plan().service.ticket.clone(),
             started_at: MonoTime::now(),
@@ -164,8 +164,9 @@ impl Drill {
     }
 
     fn agent_client(&self, site: &str) -> Result<Client, Failure> {
-        let socket = self.lab.machine(site).map_err(rig_failure)?.host_path(CONTROL_SOCKET);
-        let off = || rig_failure(RigError::MachineOff(site.to_owned()));
+        let socket =
+            self.lab.machine(site).map_err(failure_from_rig_error)?.host_path(CONTROL_SOCKET);
+        let off = || failure_from_rig_error(RigError::MachineOff(site.to_owned()));
         Ok(Client::new(&self.ctx, socket.ok_or_else(off)?))
     }
 
@@ -193,7 +194,7 @@ impl Drill {
         )
     }
 
-    fn last_response(&self) -> Result<Answer, Failure> {
+    fn last_response(&self) -> Result<ProbeReply, Failure> {
         let no_response = || {
             Failure::new(
                 codes::ERROR,
@@ -203,7 +204,7 @@ impl Drill {
                 remedy!("run it again when the machine is less busy"),
             )
         };
-        self.lab.probe().map_err(rig_failure)?.last_reply().ok_or_else(no_response)
+        self.lab.probe().map_err(failure_from_rig_error)?.last_reply().ok_or_else(no_response)
     }
 
     fn predict_outage(
@@ -234,9 +235,9 @@ impl Drill {
                 );
                 let max_outage = Duration::from_millis(worst) + start + PROBE_INTERVAL;
                 // On average, the holder is lost halfway between two renewals.
-                let since = Profile::MetroFast.timing().renew_interval / 2;
+                let since_renewal = Profile::MetroFast.timing().renew_interval / 2;
                 OutagePrediction {
-                    typical: max_outage.saturating_sub(since),
+                    typical: max_outage.saturating_sub(since_renewal),
                     max: max_outage,
                     basis: reason,
                 }
@@ -265,17 +266,19 @@ impl Drill {
             initial_term: before.term,
             expected_site: to.clone(),
             prediction: predicted,
-            allowance: self.outage_allowance,
+            allowed_overrun: self.outage_allowance,
         };
         let undo = self.trigger_scenario(scenario, &old, &new)?;
         if moves_ticket(scenario) {
-            let served = |response: Answer| *response.site == *new && response.term > before.term;
+            let served =
+                |response: ProbeReply| *response.site == *new && response.term > before.term;
             let poll = || self.lab.probe().ok()?.last_reply().filter(|a| served(a.clone()));
             // A timeout fails the phase in the report, but does not abort the drill.
             let _ = poll_until(max_outage + self.outage_allowance + MOVE_TIMEOUT, poll);
             std::thread::sleep(POST_MOVE_WATCH_TIME);
         } else {
-            // Longer than a lease: a holder that needed the arbitrator would have lost it by then.
+            // Wait longer than a lease: a holder that depended on the arbitrator would lose its
+            // ticket in this time.
             std::thread::sleep(max_outage.max(worst_takeover_time(&views)) * 2);
         }
         let findings = if moves_ticket(scenario) {
@@ -283,18 +286,19 @@ impl Drill {
         } else {
             self.check_arbitrator_disconnected(&old)?
         };
-        let layers = self.collect_switchover_steps(&started_phase, [&old, &new]);
+        let milestones = self.collect_switchover_steps(&started_phase, [&old, &new]);
         let writes = self
             .writer
             .audit_writes(&self.lab, matches!(scenario, DrillCase::PowerOff | DrillCase::Isolated));
         if let Some(repair) = undo {
             self.log_event(EventCategory::Fault, format!("{} is restored", repair.target));
-            self.lab.apply_fault(&repair).map_err(rig_failure)?;
+            self.lab.apply_fault(&repair).map_err(failure_from_rig_error)?;
         }
-        self.finish_phase(started_phase, layers, findings, writes)
+        self.finish_phase(started_phase, milestones, findings, writes)
     }
 
-    /// Returns a finding if `site` is still connected, because the phase would then prove nothing.
+    /// Returns a failure message if `site` is still connected to the arbitrator, because the phase
+    /// would then prove nothing.
     fn check_arbitrator_disconnected(&self, site: &str) -> Result<Vec<String>, Failure> {
         let view = self.agent_client(site)?.fetch_status(false)?;
         let is_connected = view.members.iter().any(|m| m.name == self.arbitrator && m.connected);
@@ -312,10 +316,10 @@ impl Drill {
         let (kind, repair, target) = match scenario {
             DrillCase::Move => {
                 let tierce = Programs::locate().and_then(|all| all.path("tierce"));
-                let mut command = Command::new(tierce.map_err(rig_failure)?);
+                let mut command = Command::new(tierce.map_err(failure_from_rig_error)?);
                 command.args(["tickets", "move", &self.ticket, "--to", new, "--yes"]);
-                let machine = self.lab.machine(old).map_err(rig_failure)?;
-                machine.run(command).map_err(rig_failure)?;
+                let machine = self.lab.machine(old).map_err(failure_from_rig_error)?;
+                machine.run(command).map_err(failure_from_rig_error)?;
                 return Ok(None);
             }
             DrillCase::PowerOff => (FaultKind::PowerOff, FaultKind::PowerOn, old.to_owned()),
@@ -324,7 +328,9 @@ impl Drill {
             }
             DrillCase::Isolated => (FaultKind::Cut, FaultKind::Heal, old.to_owned()),
         };
-        self.lab.apply_fault(&Fault { kind, target: target.clone() }).map_err(rig_failure)?;
+        self.lab
+            .apply_fault(&Fault { kind, target: target.clone() })
+            .map_err(failure_from_rig_error)?;
         self.log_event(EventCategory::Fault, scenario_label(scenario).description);
         Ok(Some(Fault { kind: repair, target }))
     }
@@ -332,34 +338,35 @@ impl Drill {
     fn finish_phase(
         &mut self,
         started_phase: ActivePhase,
-        layers: Vec<Milestone>,
+        milestones: Vec<Milestone>,
         findings: Vec<String>,
         writes: WriteStats,
     ) -> Result<(), Failure> {
         let to = MonotonicTime::now();
         let responses = self.responses_since(
-            self.lab.probe().map_err(rig_failure)?,
+            self.lab.probe().map_err(failure_from_rig_error)?,
             MonoTime(started_phase.started_at.0),
         );
         let gap = analysis::longest_gap(&responses, started_phase.started_at, to);
         let last = self.last_response()?;
         let (site, term) = (last.site.to_string(), last.term);
-        let found = PhaseOutcome {
+        let outcome = PhaseOutcome {
             ended_at: to,
             longest_outage: gap,
             site,
             term,
             failures: findings,
-            milestones: layers,
+            milestones,
             writes: Some(writes),
         };
-        let phase = started_phase.evaluate(found, &self.timeline);
+        let phase = started_phase.evaluate(outcome, &self.timeline);
         phase.log_result(&self.timeline);
         self.report.phases.push(phase);
         Ok(())
     }
 
-    /// Sorted oldest first. An instance's start time is approximated by its first response.
+    /// Returns the responses oldest first. The start time of each service instance is approximated
+    /// by its first response.
     fn responses_since(&self, probe: &ServiceProbe, from: MonoTime) -> Vec<ServiceResponse> {
         let mut start_times: BTreeMap<(Arc<str>, u64), MonotonicTime> = BTreeMap::new();
         let replies = probe.replies_since(from);
@@ -369,7 +376,7 @@ impl Drill {
                 .or_insert(MonotonicTime(r.sent_at.0));
             *first = (*first).min(MonotonicTime(r.sent_at.0));
         }
-        let sample = |(n, r): (usize, &Answer)| ServiceResponse {
+        let sample = |(n, r): (usize, &ProbeReply)| ServiceResponse {
             request_number: n as u64,
             site: usize::from(*r.site == *self.sites[1]),
             term: r.term,
@@ -389,12 +396,12 @@ impl Drill {
         let after = |at: MonotonicTime| fractional_ms(at.duration_since(started_phase.started_at));
         let mut steps = Vec::new();
         for site in [old, new] {
-            for (at, what) in self.read_recorded_steps(site, site == old).into_iter().flatten() {
+            for (at, label) in self.read_recorded_steps(site, site == old).into_iter().flatten() {
                 if at > started_phase.started_at {
                     steps.push(Milestone {
                         after_ms: after(at),
                         location: site.clone(),
-                        description: what,
+                        description: label,
                     });
                 }
             }
@@ -402,16 +409,16 @@ impl Drill {
         let from = MonoTime(started_phase.started_at.0);
         let probes =
             [(self.lab.probe().ok(), "answer"), (Some(&self.http_probe), "page over HTTP")];
-        for (probe, what) in probes.into_iter().filter_map(|(p, what)| Some((p?, what))) {
+        for (probe, label) in probes.into_iter().filter_map(|(p, label)| Some((p?, label))) {
             let replies = probe.replies_since(from);
-            let mut add_step = |reply: Option<&Answer>, which: &str| {
+            let mut add_step = |reply: Option<&ProbeReply>, which: &str| {
                 let Some(r) = reply else { return };
-                let what = format!("{which} {what} of {}, term {}", r.site, r.term);
+                let label = format!("{which} {label} of {}, term {}", r.site, r.term);
                 let after_ms = after(MonotonicTime(r.received_at.0));
                 steps.push(Milestone {
                     after_ms,
                     location: "client".to_owned(),
-                    description: what,
+                    description: label,
                 });
             };
             if started_phase.expects_same_site() {
@@ -451,13 +458,13 @@ impl Drill {
             probe.map_or_else(Vec::new, |probe| self.responses_since(probe, self.started_at));
         let pages = self.responses_since(&self.http_probe, self.started_at);
         let all = || responses.iter().chain(&pages);
-        let lanes = analysis::instance_spans(all());
+        let instance_spans = analysis::instance_spans(all());
         let sent = probe.map_or(0, ServiceProbe::requests_sent);
         let to = MonotonicTime::now();
         let gap = |sample: &[ServiceResponse]| {
             fractional_ms(analysis::longest_gap(sample, MonotonicTime(self.started_at.0), to))
         };
-        let tally = |scheme: &str, sent: u64, sample: &[ServiceResponse]| ProbeReport {
+        let probe_report = |scheme: &str, sent: u64, sample: &[ServiceResponse]| ProbeReport {
             target: format!("{scheme}://{}", self.lab.service_address()),
             sent,
             answered: sample.len() as u64,
@@ -466,12 +473,12 @@ impl Drill {
         };
         let report = &mut self.report;
         report.probes = vec![
-            tally("udp", sent, &responses),
-            tally("http", self.http_probe.requests_sent(), &pages),
+            probe_report("udp", sent, &responses),
+            probe_report("http", self.http_probe.requests_sent(), &pages),
         ];
-        report.overlap_ms = fractional_ms(analysis::total_overlap(&lanes));
-        report.stale_answers = analysis::count_stale_responses(&lanes, all());
-        report.add_instances(&lanes, &self.timeline);
+        report.overlap_ms = fractional_ms(analysis::total_overlap(&instance_spans));
+        report.stale_answers = analysis::count_stale_responses(&instance_spans, all());
+        report.add_instances(&instance_spans, &self.timeline);
         report.records = Some(RecordCounts {
             due: sent,
             sent,
@@ -485,14 +492,17 @@ impl Drill {
         report.period_ms = 10.0;
         report.abort_reason = stopped_early;
         report.record_end(&self.timeline);
-        let place =
+        let vantage_point =
             |name: &str, observed: &[ServiceResponse]| (name.to_owned(), !observed.is_empty());
         report.score = Some(Score::new(&ScoreInputs {
             ran_twice: report.overlap_ms > 0.0 || report.stale_answers > 0,
             response_count: responses.len() as u64,
             phases: &report.phases,
             switched_back: None,
-            vantage_points: &[place("client", &responses), place("browser", &pages)],
+            vantage_points: &[
+                vantage_point("client", &responses),
+                vantage_point("browser", &pages),
+            ],
         }));
         report.decide_verdict(scenario_count);
         self.report

@@ -50,7 +50,7 @@ pub(crate) fn run(ctx: &CliContext, command: LabCommand) -> Result<Exit, Failure
         LabCommand::Drill(args) => return drill::run(ctx, &args),
         LabCommand::Template => ctx.out.print(DEFAULT_TOPOLOGY)?,
         LabCommand::Down(selector) => {
-            send_and_confirm(ctx, &selector, &LabRequest::Shutdown, "down; nothing is left of it")?
+            send_and_confirm(ctx, &selector, &LabRequest::Shutdown, "down; nothing is left of it")?;
         }
         LabCommand::Fault(fault) => {
             let (kind, FaultTarget { lab: selector, target }) = split_fault_command(fault);
@@ -71,8 +71,8 @@ fn send_and_confirm(
     request: &LabRequest,
     confirmation: &str,
 ) -> Result<(), Failure> {
-    let client = LabClient::find(selector.name.as_deref()).map_err(rig_failure)?;
-    client.request(request).map_err(rig_failure)?;
+    let client = LabClient::find(selector.name.as_deref()).map_err(failure_from_rig_error)?;
+    client.request(request).map_err(failure_from_rig_error)?;
     if ctx.out.is_machine_readable() {
         return ctx
             .out
@@ -82,10 +82,10 @@ fn send_and_confirm(
 }
 
 fn query_status(selector: &LabSelector) -> Result<LabStatus, Failure> {
-    let client = LabClient::find(selector.name.as_deref()).map_err(rig_failure)?;
-    match client.request(&LabRequest::Status).map_err(rig_failure)? {
+    let client = LabClient::find(selector.name.as_deref()).map_err(failure_from_rig_error)?;
+    match client.request(&LabRequest::Status).map_err(failure_from_rig_error)? {
         LabResponse::Status(status) => Ok(*status),
-        other => Err(rig_failure(RigError::UnexpectedResponse {
+        other => Err(failure_from_rig_error(RigError::UnexpectedResponse {
             request: format!("the status of {}", client.lab_name()),
             response: format!("{other:?}"),
         })),
@@ -96,10 +96,11 @@ fn exec_on_node(selector: &LabSelector, node: &str, argv: &[OsString]) -> Result
     let status = query_status(selector)?;
     let names = || status.nodes.iter().map(|n| n.name.as_str()).collect::<Vec<_>>().join(", ");
     let unknown_node =
-        || rig_failure(RigError::NotFound { name: node.to_owned(), available: names() });
+        || failure_from_rig_error(RigError::NotFound { name: node.to_owned(), available: names() });
     let found = status.nodes.iter().find(|n| n.name == node).ok_or_else(unknown_node)?;
-    let init_pid =
-        found.init_pid.ok_or_else(|| rig_failure(RigError::MachineOff(node.to_owned())))?;
+    let init_pid = found
+        .init_pid
+        .ok_or_else(|| failure_from_rig_error(RigError::MachineOff(node.to_owned())))?;
     let [program, rest @ ..] = argv else { return Ok(Exit::Ok) };
     let mut command = Command::new(program);
     command.args(rest);
@@ -107,7 +108,7 @@ fn exec_on_node(selector: &LabSelector, node: &str, argv: &[OsString]) -> Result
     if file.exists() {
         command.env(CONFIG_ENV_VAR, file);
     }
-    let exit_status = run_in_machine(init_pid, command).map_err(rig_failure)?;
+    let exit_status = run_in_machine(init_pid, command).map_err(failure_from_rig_error)?;
     let code = exit_status.code().or_else(|| Some(128 + exit_status.signal()?)).unwrap_or(1);
     Ok(Exit::Daemon(ExitCode::from(u8::try_from(code).unwrap_or(codes::ERROR))))
 }
@@ -120,11 +121,11 @@ fn print_status(ctx: &CliContext, status: &LabStatus) -> Result<(), Failure> {
     let mut text = format_headline(status) + "\n\n";
     let mut nodes = Table::new(&["NODE", "KIND", "STATE", "ADDRESSES", "RUNS", "ENDED"]);
     for n in &status.nodes {
-        let paint = if n.state == "on" { Tone::Good } else { Tone::Warn };
+        let tone = if n.state == "on" { Tone::Good } else { Tone::Warn };
         nodes.push_row(vec![
             (&n.name).into(),
             (&n.kind).into(),
-            Cell::with_tone(&n.state, paint),
+            Cell::with_tone(&n.state, tone),
             n.addresses.join(", ").into(),
             n.running_daemons.join(" ").into(),
             Cell::with_tone(&n.exited_daemons.join(" "), Tone::Bad),
@@ -134,11 +135,11 @@ fn print_status(ctx: &CliContext, status: &LabStatus) -> Result<(), Failure> {
     text.push('\n');
     let mut links = Table::new(&["LINK", "STATE", "DELAY", "LOSS", "PACKETS", "DROPPED"]);
     for link in &status.links {
-        let (state, paint) = if link.cut { ("cut", Tone::Warn) } else { ("whole", Tone::Good) };
+        let (state, tone) = if link.cut { ("cut", Tone::Warn) } else { ("whole", Tone::Good) };
         let delay = link.switched.then(|| format!("{} ms", link.delay_ms));
         links.push_row(vec![
             link.endpoints.join(" - ").into(),
-            Cell::with_tone(state, paint),
+            Cell::with_tone(state, tone),
             delay.into(),
             link.switched.then(|| format!("{} %", link.loss_percent)).into(),
             link.packets.into(),
@@ -153,13 +154,13 @@ fn print_status(ctx: &CliContext, status: &LabStatus) -> Result<(), Failure> {
         text.push('\n');
         let mut moves = Table::new(&["HANDOVER", "TERM", "AGO", "WITHOUT ANSWER", "OVERLAP"]);
         for handover in &status.service.handovers {
-            let paint = if handover.overlap == 0 { Tone::Good } else { Tone::Bad };
+            let tone = if handover.overlap == 0 { Tone::Good } else { Tone::Bad };
             moves.push_row(vec![
                 format!("{} to {}", handover.from, handover.to).into(),
                 Some(handover.term).into(),
                 format_duration(Duration::from_secs_f64(handover.ago_ms.max(0.0) / 1e3)).into(),
                 format!("{:.1} ms", handover.loss_ms).into(),
-                Cell::with_tone(&format!("{} answers", handover.overlap), paint),
+                Cell::with_tone(&format!("{} answers", handover.overlap), tone),
             ]);
         }
         text += &moves.render(colour);
@@ -173,21 +174,21 @@ fn format_headline(status: &LabStatus) -> String {
     const SILENCE_THRESHOLD_MS: f64 = 100.0;
     let service = &status.service;
     match (&service.site, service.term, service.last_reply_age_ms) {
-        (Some(site), Some(term), Some(silent)) if silent < SILENCE_THRESHOLD_MS => {
+        (Some(site), Some(term), Some(silence_ms)) if silence_ms < SILENCE_THRESHOLD_MS => {
             format!("{}: {} is answered by {site}, term {term}", status.name, service.address)
         }
-        (Some(site), _, Some(silent)) => format!(
+        (Some(site), _, Some(silence_ms)) => format!(
             "{}: nobody answers at {}; the last one was {site}, {} ago",
             status.name,
             service.address,
-            format_duration(Duration::from_secs_f64(silent / 1e3))
+            format_duration(Duration::from_secs_f64(silence_ms / 1e3))
         ),
         _ => format!("{}: nobody has answered at {} yet", status.name, service.address),
     }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
-fn rig_failure(e: RigError) -> Failure {
+fn failure_from_rig_error(e: RigError) -> Failure {
     let code = match &e {
         RigError::InvalidTopology { file, problems: findings } => {
             return Failure::new(

@@ -12,7 +12,7 @@ use tierce_rig::lab::{
 };
 use tierce_rig::{install_signal_cleanup, poll_until};
 
-use super::{print_status, rig_failure};
+use super::{failure_from_rig_error, print_status};
 use crate::limits::BUILD_TIMEOUT;
 use tierce_output::CliContext;
 use tierce_output::codes::{self, Exit};
@@ -24,14 +24,15 @@ pub(super) fn run(ctx: &CliContext, args: &UpArgs) -> Result<Exit, Failure> {
     if args.detach {
         return run_detached(ctx, args, &topology.name);
     }
-    // Must precede any other thread, so that a signal always removes the lab and its files.
-    install_signal_cleanup().map_err(rig_failure)?;
-    let server = LabServer::bind(&topology.name).map_err(rig_failure)?;
-    let mut lab =
-        Lab::build(&topology, &mut |step| eprintln!("{step} ...")).map_err(rig_failure)?;
+    // The signal cleanup must be installed before any other thread starts, so that a signal always
+    // removes the lab and its files.
+    install_signal_cleanup().map_err(failure_from_rig_error)?;
+    let server = LabServer::bind(&topology.name).map_err(failure_from_rig_error)?;
+    let mut lab = Lab::build(&topology, &mut |step| eprintln!("{step} ..."))
+        .map_err(failure_from_rig_error)?;
     print_status(ctx, &lab.status())?;
     eprintln!("Ctrl-C ends it, and so does: tierce lab down --lab {}", topology.name);
-    server.serve(lab).map_err(rig_failure)?;
+    server.serve(lab).map_err(failure_from_rig_error)?;
     Ok(Exit::Ok)
 }
 
@@ -46,10 +47,11 @@ pub(super) fn load_topology(file: Option<&Path>) -> Result<Topology, Failure> {
             remedy!("sudo {}; `{}` needs no root", Tierce::LabUp, Tierce::Demo),
         ));
     }
-    file.map_or_else(Topology::built_in, Topology::load).map_err(rig_failure)
+    file.map_or_else(Topology::built_in, Topology::load).map_err(failure_from_rig_error)
 }
 
-/// Builds the lab in a new session, which outlives this process and its terminal.
+/// Builds the lab in a child process with its own Unix session, so that the lab outlives this
+/// process and its terminal.
 fn run_detached(ctx: &CliContext, args: &UpArgs, name: &str) -> Result<Exit, Failure> {
     let spawn_failure = |e: std::io::Error| {
         Failure::new(
@@ -61,13 +63,16 @@ fn run_detached(ctx: &CliContext, args: &UpArgs, name: &str) -> Result<Exit, Fai
         )
     };
     if list_running_labs().iter().any(|n| n == name) {
-        return Err(rig_failure(tierce_rig::RigError::LabAlreadyRunning(name.to_owned())));
+        return Err(failure_from_rig_error(tierce_rig::RigError::LabAlreadyRunning(
+            name.to_owned(),
+        )));
     }
     let mut stderr = tempfile::tempfile().map_err(spawn_failure)?;
     let mut owner = Command::new(std::env::current_exe().map_err(spawn_failure)?);
     owner.args(["lab", "up"]).args(&args.file).stdin(Stdio::null()).stdout(Stdio::null());
     owner.stderr(stderr.try_clone().map_err(spawn_failure)?);
-    // SAFETY: runs in the child between fork and exec; one system call.
+    // SAFETY: the closure runs in the child between fork and exec. It makes one system call, and
+    // neither allocates nor takes a lock.
     unsafe {
         owner.pre_exec(|| Ok(nix::unistd::setsid().map(drop)?));
     }
@@ -91,7 +96,8 @@ fn run_detached(ctx: &CliContext, args: &UpArgs, name: &str) -> Result<Exit, Fai
     Err(parse_child_failure(&mut stderr, exit_status.code()))
 }
 
-/// Rebuilds the detached process's four-part error from its stderr.
+/// Rebuilds the detached process's failure from the `error:`, `effect:`, `inspect:` and `safer:`
+/// lines in its stderr.
 fn parse_child_failure(stderr: &mut File, code: Option<i32>) -> Failure {
     let mut text = String::new();
     let _ = stderr.seek(SeekFrom::Start(0)).and_then(|_| stderr.read_to_string(&mut text));

@@ -1,5 +1,5 @@
-//! The client of `tierce lab drill` that measures the RPO. It writes numbers to the built-in store
-//! at the service's address, through the lab's routers.
+//! The client of `tierce lab drill` that measures data loss (the RPO). It writes numbers to the
+//! built-in store at the service's address, through the lab's routers.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -37,7 +37,8 @@ impl BackgroundWriter {
         ));
         let acknowledged = Arc::default();
         let writes = Arc::downgrade(&acknowledged);
-        // A new thread inherits the network namespace of its creator.
+        // The thread is spawned inside the node's network namespace, so that it inherits that
+        // namespace.
         lab.namespace(node)?
             .run_inside(|| drop(std::thread::spawn(move || run_write_loop(store_addr, &writes))))?;
         Ok(Self { node: node.to_owned(), store_addr, acknowledged, audit: WriteAudit::default() })

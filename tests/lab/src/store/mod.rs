@@ -1,7 +1,8 @@
 //! A small replicated store, and its data driver: the complete example for docs/data-drivers.md.
 //!
 //! The store keeps numbers. The demo and `tierce lab drill` write to it, and count what a failover
-//! loses. It enforces `limit`, so its loss is a bound and not an estimate.
+//! loses. The store never commits beyond the offset that the driver action `limit` sets, so
+//! `max-loss` is a guaranteed bound and not an estimate.
 //!
 //! This program is the driver when it runs under the name [`DRIVER_NAME`]. The driver starts the
 //! server (`server.rs`), and passes each other action on to it.
@@ -56,7 +57,8 @@ fn execute_action(args: &[String]) -> Result<Value> {
     if let ("snapshot", Some(dir)) = (action, args.get(1)) {
         return write_snapshot(dir);
     }
-    // Only a refused connection proves that no server runs. A silent one may accept writes.
+    // Only a refused connection proves that no server runs. A timeout is an error, because a server
+    // that does not respond here may still accept writes.
     let mut server = match StoreClient::connect(listen, PEER_TIMEOUT) {
         Err(e) if e.kind() == ErrorKind::ConnectionRefused => {
             return match action {
@@ -76,7 +78,8 @@ fn require_env(name: &str) -> Result<String> {
     std::env::var(name).map_err(|_| Error::other(format!("{name} is not set")))
 }
 
-/// The log only grows, so any prefix of complete records is a consistent copy.
+/// Copies the log below `dir` without pausing the server. That is safe because writes only append,
+/// so any prefix of complete records is a consistent copy.
 fn write_snapshot(dir: &str) -> Result<Value> {
     let path = require_env("TIERCE_PARAM_file")?;
     let (log, copy) = (std::fs::read(&path)?, PathBuf::from(format!("{dir}{path}")));

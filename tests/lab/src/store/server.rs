@@ -1,6 +1,7 @@
 //! The store's server: a log of records, which a standby fetches from the primary.
 //!
-//! The primary role is not persisted, so the server restarts as a standby after a crash (D3).
+//! The primary role is not persisted, so the server restarts as a standby after a crash (data rule
+//! D3).
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -17,7 +18,8 @@ use super::{PEER_TIMEOUT, RECORD_BYTES, StoreClient};
 /// A `fetch` waits this long for a new record, and a standby this long before it connects again.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A timeline, and the number that a client has written. The number 0 begins a timeline.
+/// A timeline, and the number that a client has written. A promotion appends a record with the
+/// number 0 to begin its timeline.
 type Record = (u32, u64);
 
 struct ReplicaProgress {
@@ -35,9 +37,9 @@ struct Upstream {
 struct StoreState {
     log: Vec<Record>,
     is_primary: bool,
-    /// D1: no commit goes beyond this offset.
+    /// No commit goes beyond this offset (rule D1 in docs/protocol.md).
     ceiling: u64,
-    /// D6: each commit waits for these sites.
+    /// Each commit waits until these sites have replicated it (rule D6 in docs/protocol.md).
     synchronous_sites: Vec<String>,
     /// Keyed by site name.
     replicas: BTreeMap<String, ReplicaProgress>,
@@ -161,7 +163,6 @@ impl Server {
     fn handle_request(&self, request: &[&str]) -> Result<Value> {
         let mut state = self.lock();
         match *request {
-            // The actions of the driver.
             ["position"] => return Ok(self.position_json(&state)),
             ["start"] => {}
             ["follow", site, address] => self.follow_upstream(state, site, address)?,
@@ -181,7 +182,6 @@ impl Server {
                 return self.rewind(state, site, address, parse_field(offset)?);
             }
             ["seed", site, address] => return self.rewind(state, site, address, 0),
-            // The requests of clients and standbys.
             ["put", number] => self.commit_write(state, parse_field(number)?)?,
             ["numbers"] => return Ok(state.log.iter().map(|record| record.1).collect()),
             ["fetch", site, timeline, offset] => {
@@ -235,7 +235,8 @@ impl Server {
         require(is_primary(&state), "this copy is not the primary any more")
     }
 
-    /// Records the standby's position and long-polls for later records. Fails if it has diverged.
+    /// Notes the standby's position, and returns the records after it, waiting up to
+    /// `POLL_INTERVAL` for one. Fails if the standby has diverged.
     fn handle_fetch(
         &self,
         mut state: StateGuard<'_>,
@@ -262,7 +263,8 @@ impl Server {
         require(state.is_streaming, &format!("this copy receives no log from {site}"))
     }
 
-    /// Fetches the log until the connection fails, or the driver changes the standby.
+    /// Fetches the upstream's log until a request fails, or until a driver action changes this
+    /// copy's upstream or position.
     fn replicate(&self) -> Result<()> {
         let position =
             |state: &StoreState| (state.upstream.clone(), state.timeline(), state.end_offset());
@@ -287,7 +289,8 @@ impl Server {
         }
     }
 
-    /// D7: saves the records beyond the offset, and only then removes them.
+    /// Truncates the log to `offset`, and then follows `site`. The removed records are first saved
+    /// to a separate file (data rule D7).
     fn rewind(
         &self,
         mut state: StateGuard<'_>,

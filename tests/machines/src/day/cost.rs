@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use tierce_api::control::Health;
 
 pub(super) const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// A status is false if it contradicts the client's observations for this long.
+/// The health in `tierce status` may lag this long behind what the client observes before it counts
+/// as false.
 const MAX_STATUS_LAG: Duration = Duration::from_secs(4);
 /// The client may need this long to time out, and to find a service that is back.
 const MAX_CLIENT_LAG: Duration = Duration::from_secs(2);
@@ -41,12 +42,13 @@ impl Timeline {
         };
     }
 
-    /// Checks only the last `count` heartbeats.
+    /// Compares only the last `count` pairs of consecutive heartbeats.
     pub(super) fn has_single_heartbeat_sender(&self, count: usize) -> bool {
         self.heartbeats.windows(2).rev().take(count).all(|pair| pair[0].1 == pair[1].1)
     }
 
-    /// Lost writes, resets and command failures are left at their defaults.
+    /// Leaves lost writes, resets and command failures at their defaults, because the timeline does
+    /// not record them.
     pub(super) fn compute_cost(&self) -> EventCost {
         let gaps = self.write_ack_times.windows(2).map(|pair| pair[0]..pair[1]);
         let outages: Vec<_> = gaps.filter(|gap| gap.end - gap.start > MAX_WRITE_GAP).collect();
@@ -64,7 +66,8 @@ impl Timeline {
                 .iter()
                 .any(|gap| gap.start + MAX_STATUS_LAG < *time && *time + MAX_CLIENT_LAG < gap.end),
             Health::Critical => {
-                // A restart can be too fast for the client to notice it.
+                // The start of a new instance justifies a critical status just as an outage does,
+                // because a restart can be too fast for the client to notice.
                 let starts = lifetimes.values().map(|lifetime| lifetime.start..lifetime.start);
                 let mut changes = outages.iter().cloned().chain(starts);
                 !changes.any(|gap| {

@@ -10,12 +10,14 @@ use super::service::Client;
 use super::setups::Cluster;
 use crate::machine::Machine;
 
-/// Duration of a busy client, a slow stop or a frozen disk. Longer than a `lan` lease.
+/// Duration of a busy client, a slow stop or a frozen disk. It is longer than a lease of the `lan`
+/// timing profile.
 const STALL_DURATION: Duration = Duration::from_secs(8);
 /// The default interval of a resource's monitor.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Clients notice nothing. The two seconds allow for the load of the test host.
+/// For events that clients should not notice. The two seconds of outage allow for the load of the
+/// test host.
 const NO_IMPACT_BUDGET: EventBudget = EventBudget {
     outage: Duration::from_secs(2),
     restarts: 0,
@@ -24,12 +26,13 @@ const NO_IMPACT_BUDGET: EventBudget = EventBudget {
     command_may_fail: false,
     false_status_time: Duration::ZERO,
 };
-/// One stop and one start.
+/// For events that stop the service once and start it again, on any machine.
 pub(super) const RESTART_BUDGET: EventBudget =
     EventBudget { outage: Duration::from_secs(10), restarts: 1, ..NO_IMPACT_BUDGET };
 pub(super) const SLOW_RESTART_BUDGET: EventBudget =
     EventBudget { outage: RESTART_BUDGET.outage.saturating_add(STALL_DURATION), ..RESTART_BUDGET };
-/// Tierce learns of the failure at the next monitor.
+/// For failures that Tierce notices only at the resource's next monitor. Until then, the service is
+/// down and the status is wrong.
 pub(super) const RECOVERY_BUDGET: EventBudget = EventBudget {
     outage: RESTART_BUDGET.outage.saturating_add(MONITOR_INTERVAL),
     false_status_time: MONITOR_INTERVAL,
@@ -92,7 +95,7 @@ fn move_with_slow_stop(cluster: &Cluster<'_>, holder: &Machine) -> Result<()> {
     scope(|scope| {
         scope.spawn(|| {
             sleep(STALL_DURATION);
-            // The stop may have killed the process.
+            // An error is ignored, because stopping the service may have killed the process.
             let _ = holder.run_shell(&format!("kill -CONT {pid}"));
         });
         move_ticket(cluster, holder)
@@ -144,7 +147,8 @@ fn freeze_disk(_: &Cluster<'_>, holder: &Machine) -> Result<()> {
 }
 
 const PARTITION_DURATION: Duration = Duration::from_secs(1);
-/// TCP's backoff can double the length of a cut.
+/// Allows for twice the partition's duration, because TCP's retransmission backoff can double the
+/// outage that the client sees.
 const BRIEF_PARTITION_BUDGET: EventBudget = EventBudget {
     outage: NO_IMPACT_BUDGET.outage.saturating_add(PARTITION_DURATION.saturating_mul(2)),
     ..NO_IMPACT_BUDGET
@@ -153,13 +157,15 @@ const BRIEF_PARTITION_BUDGET: EventBudget = EventBudget {
 fn partition_briefly(_: &Cluster<'_>, holder: &Machine) -> Result<()> {
     holder.set_connected(false)?;
     sleep(PARTITION_DURATION);
-    // A machine that was fenced meanwhile has no link, and its next boot connects it.
+    // This fails if the machine was fenced meanwhile, because its link is then gone. That is
+    // harmless: the next boot connects the machine again.
     let _ = holder.set_connected(true);
     sleep(STALL_DURATION);
     Ok(())
 }
 
-/// Also waits for the next monitor, so that its reaction does not count for the next event.
+/// Waits one monitor interval after the commands, so that any recovery that they trigger is charged
+/// to this event and not to the next.
 fn run_on_servers(cluster: &Cluster<'_>, commands: &str) -> Result<()> {
     cluster.servers.iter().try_for_each(|server| server.run_logged(commands).map(drop))?;
     sleep(MONITOR_INTERVAL);

@@ -1,5 +1,5 @@
-//! Combinations of setup and event that are known to exceed their budget. Remove an entry together
-//! with its cause.
+//! Combinations of setup and event that are known to exceed their budget. Remove an entry when its
+//! cause is fixed.
 
 use std::fmt;
 
@@ -44,7 +44,8 @@ const KNOWN_FAULTS: &[KnownFault] = &[
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Passed,
-    /// A known fault did not occur. This is only reported, because some faults depend on timing.
+    /// A known fault did not occur. This does not fail the test, because some faults depend on
+    /// timing.
     UnexpectedPass,
     KnownFault {
         violations: Vec<Violation>,

@@ -23,7 +23,7 @@ use crate::page::Page;
 use crate::sandbox::ScenarioPaths;
 use crate::testbed::Testbed;
 
-/// Applies only with `--seed`. These events follow the selected ones.
+/// With `--seed`, this many randomly chosen events run after the selected ones.
 const RANDOM_EVENT_COUNT: usize = 25;
 
 #[derive(Debug, clap::Args)]

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Also the resolution of the witness's measurements.
+/// The pause between a client's requests, and thus the resolution of the witness's measurements.
 pub(super) const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +40,8 @@ impl Service {
         }
     }
 
-    /// A pattern for the title of a process that a clean shutdown needs.
+    /// Returns a `pgrep -f` pattern for a process without which the service cannot shut down
+    /// cleanly.
     pub(super) fn shutdown_process_pattern(self) -> &'static str {
         match self {
             Self::Nginx => "nginx: master",
@@ -48,7 +49,8 @@ impl Service {
         }
     }
 
-    /// Begins requests that make the server send heartbeats for `duration`, even while it drains.
+    /// Opens requests that `PendingRequests::finish` completes over `duration`. They make the
+    /// server send heartbeats even while it is shutting down gracefully.
     pub(super) fn start_slow_requests(
         self,
         address: Ipv4Addr,
@@ -84,7 +86,8 @@ pub(super) enum PendingRequests {
 }
 
 impl PendingRequests {
-    /// Completes the work slowly. It ignores errors, because a stop may abort the requests.
+    /// Completes one request per `REQUEST_INTERVAL`. Errors are ignored, because stopping the
+    /// service may abort the requests.
     pub(super) fn finish(self) {
         match self {
             Self::PartialHttp(streams) => {
@@ -103,7 +106,7 @@ impl PendingRequests {
     }
 }
 
-/// Reconnects after an error.
+/// A client of one server address. After an error, its next request opens a new connection.
 pub(super) struct Client {
     service: Service,
     address: Ipv4Addr,
@@ -189,7 +192,8 @@ fn postgres_round_trip(stream: &mut TcpStream, tag: &[u8], payload: &[u8]) -> Re
         match tag {
             b'Z' => return Ok(rows),
             b'D' => rows.push(String::from_utf8_lossy(&body[6..]).into_owned()),
-            // A commit with a warning is not acknowledged: see docs/postgresql.md.
+            // A notice (`N`) fails the request just like an error (`E`), because a commit with a
+            // warning does not count as acknowledged: see docs/postgresql.md.
             b'E' | b'N' => bail!("{}", String::from_utf8_lossy(&body)),
             _ => {}
         }

@@ -31,7 +31,8 @@ pub(super) struct Setup {
     pub(super) service: Service,
     pub(super) ticket: &'static str,
     sites: [SiteLayout; 2],
-    /// Without an address that follows the ticket, the client tries each server.
+    /// The address that moves with the ticket. If it is `None`, the client tries each server in
+    /// turn.
     service_address: Option<Ipv4Addr>,
 }
 
@@ -94,7 +95,8 @@ impl<'a> Cluster<'a> {
         Ok(other.context("the machine belongs to both sites")?.name)
     }
 
-    /// The client's ARP cache would hide a second machine with the service address.
+    /// Inspects the standbys directly. The client would not notice a second machine with the
+    /// service address, because its ARP cache keeps pointing at one machine.
     pub(super) fn ensure_standbys_lack_address(&self, holder: &Machine) -> Result<()> {
         let Some(address) = self.setup.service_address else { return Ok(()) };
         for server in self.servers.iter().filter(|server| server.name != holder.name) {

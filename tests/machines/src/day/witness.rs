@@ -1,4 +1,5 @@
-//! Observes a cluster from outside: as a client, and as a system to which the service writes.
+//! Observes a cluster from outside: writes to the service as a client, receives the heartbeats of
+//! each active server, and samples `tierce status`.
 
 use std::collections::BTreeSet;
 use std::net::UdpSocket;
@@ -34,7 +35,7 @@ struct Observations {
     acknowledged_ids: BTreeSet<u64>,
 }
 
-/// Ends the observers, also after a panic.
+/// Sets the flag that stops the witness's threads, so that they end even if the scenario panics.
 struct StopOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
@@ -70,7 +71,8 @@ impl<'a> Witness<'a> {
         })
     }
 
-    /// Runs `action` with the machine that serves. Fails if the cluster does not recover from it.
+    /// Calls `action` with the machine that currently runs the service. Fails if the cluster does
+    /// not recover afterwards.
     pub(super) fn measure_cost(
         &self,
         action: impl FnOnce(&Machine) -> Result<()>,
@@ -102,9 +104,10 @@ impl<'a> Witness<'a> {
         let has_single_sender =
             || self.lock_observations().timeline.has_single_heartbeat_sender(WRITES_AFTER_RECOVERY);
         Wait::new("a single active machine", RECOVERY_TIMEOUT).try_until(has_single_sender)?;
-        let has_verdict = || !self.lock_observations().timeline.health_samples.is_empty();
-        Wait::new("a readable status", RECOVERY_TIMEOUT).try_until(has_verdict)?;
-        // The first status may have been older than the event.
+        let has_health_sample = || !self.lock_observations().timeline.health_samples.is_empty();
+        Wait::new("a readable status", RECOVERY_TIMEOUT).try_until(has_health_sample)?;
+        // Check the health again, because the first check may have seen a status from before the
+        // event.
         self.cluster.wait_for_health()
     }
 

@@ -4,17 +4,17 @@ use tierce_ticket::entry::RegrantCondition;
 
 use crate::check::{self, CheckReport, SearchOptions};
 use crate::mutant::Mutant;
-use crate::scope::{BudgetedAction, INITIAL_LOG_LEN, RateCombinations, Scope, VoterChange};
+use crate::scope::{BudgetedAction, ClockRateCombinations, INITIAL_LOG_LEN, Scope, VoterChange};
 use crate::world::CoverageEvent;
 use crate::{copies, ledger};
 
 /// A scope of any of the models.
 #[derive(Clone, Debug)]
 pub enum AnyScope {
-    /// Promises, holders and registries.
+    /// A scope of the ticket model, which covers promises, holders and registries.
     Tickets(Scope),
     Ledger(ledger::scope::Scope),
-    /// The copies of a ticket's data.
+    /// A scope of the model for the copies of a ticket's data.
     Copies(copies::CopiesModel),
 }
 
@@ -55,7 +55,7 @@ impl AnyScope {
 /// The small scopes with more clock rates, faults and decisions. Exploring them takes hours.
 pub fn large_scopes() -> Vec<Scope> {
     let enlarge = |scope: Scope| Scope {
-        clock_rates: RateCombinations::All,
+        clock_rates: ClockRateCombinations::All,
         max_log_len: scope.max_log_len + 2,
         allows_late_renewals: true,
         both_sites_lossy: true,
@@ -71,9 +71,9 @@ pub fn large_scopes() -> Vec<Scope> {
 const LARGE_LEDGER_BUDGET: [(BudgetedAction, u8); 3] =
     [(BudgetedAction::Elect, 2), (BudgetedAction::Crash, 1), (BudgetedAction::Handover, 1)];
 
-/// Fast enough for every run.
+/// The scopes that are checked by default, because they can be explored quickly.
 pub fn small_scopes() -> Vec<Scope> {
-    let core = Scope { clock_rates: RateCombinations::WorstCase, ..Scope::CORE };
+    let core = Scope { clock_rates: ClockRateCombinations::WorstCase, ..Scope::CORE };
     let mut scopes = lease_expiry_scopes(&core);
     scopes.push(cancelled_handover_scope());
     scopes.extend(restart_scopes(&core));
@@ -87,7 +87,7 @@ fn lease_expiry_scopes(core: &Scope) -> Vec<Scope> {
     vec![
         Scope {
             allows_late_renewals: true,
-            clock_rates: RateCombinations::All,
+            clock_rates: ClockRateCombinations::All,
             max_log_len: INITIAL_LOG_LEN + 2,
             ..core.clone()
         },
@@ -129,7 +129,7 @@ fn lease_expiry_scopes(core: &Scope) -> Vec<Scope> {
             stop_budget: 1,
             budget: &[(BudgetedAction::Pause, 2)],
             fault_targets: &[0],
-            clock_rates: RateCombinations::Extremes,
+            clock_rates: ClockRateCombinations::Extremes,
             required_coverage: &[
                 CoverageEvent::GrantedAfterLapse,
                 CoverageEvent::GuardStoppedFrozenSite,
@@ -160,7 +160,7 @@ fn restart_scopes(core: &Scope) -> Vec<Scope> {
             budget: &[(BudgetedAction::Crash, 1)],
             fault_targets: &[0],
             allows_log_replay: true,
-            clock_rates: RateCombinations::Extremes,
+            clock_rates: ClockRateCombinations::Extremes,
             max_log_len: INITIAL_LOG_LEN + 2,
             required_coverage: &[
                 CoverageEvent::GrantedAfterLapse,
@@ -174,7 +174,7 @@ fn restart_scopes(core: &Scope) -> Vec<Scope> {
             has_delegate_node: true,
             budget: &[(BudgetedAction::Crash, 1)],
             fault_targets: &[0],
-            clock_rates: RateCombinations::SlowNode,
+            clock_rates: ClockRateCombinations::SlowNode,
             required_coverage: &[
                 CoverageEvent::GrantedAfterLapse,
                 CoverageEvent::NodeRanWithoutCoordinator,
@@ -215,7 +215,8 @@ fn operator_action_scopes(core: &Scope) -> Vec<Scope> {
             lagging_members: &[0],
             max_log_len: INITIAL_LOG_LEN + 3,
             required_coverage: &[CoverageEvent::RevokedByForce],
-            checks_liveness: false, // the operator's grant is not in the liveness schedule
+            // After a forced revoke, the ticket gets a new holder only by an operator's grant.
+            checks_liveness: false,
             ..core.clone()
         },
         Scope {
@@ -274,7 +275,9 @@ fn membership_scopes(core: &Scope) -> Vec<Scope> {
                 CoverageEvent::OldDiskRefused,
                 CoverageEvent::WipedVoterReadmitted,
             ],
-            checks_liveness: false, // with the old disk refused too, a majority may be gone for good
+            // A voter that is refused for its old disk is never replaced, so a majority may be
+            // gone for good.
+            checks_liveness: false,
             ..core.clone()
         },
         Scope {
@@ -315,7 +318,8 @@ fn real_ledger_scopes(core: &Scope) -> Vec<Scope> {
         uses_real_ledgers: true,
         fault_targets: &[2],
         allows_log_replay: true,
-        checks_liveness: false, // with no second election left there may be no leader
+        // Once the election budget is spent, the cluster may stay without a leader.
+        checks_liveness: false,
         ..core.clone()
     };
     vec![
@@ -374,7 +378,7 @@ fn cancelled_handover_scope() -> Scope {
         name: "called-off",
         description: "a handover is called off while the holder's release is on its way",
         budget: &[(BudgetedAction::Handover, 1), (BudgetedAction::CancelHandover, 1)],
-        clock_rates: RateCombinations::WorstCase,
+        clock_rates: ClockRateCombinations::WorstCase,
         lagging_members: &[0],
         max_log_len: INITIAL_LOG_LEN + 4,
         required_coverage: &[CoverageEvent::HandedOver],

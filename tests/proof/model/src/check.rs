@@ -76,7 +76,9 @@ impl Model for TicketModel {
     }
 }
 
-/// True if a majority of the newest voters has fenced a session by timeout before its deadline.
+/// True if a majority of the latest configuration has voted to fence a session whose holder's lease
+/// is still valid. Votes on a fence device's proof do not count, because they need not wait for the
+/// lease.
 fn is_live_session_fenced(world: &World) -> bool {
     let voters = world.log.latest_registry().configuration().voter_ids();
     world.members.iter().filter(|m| m.is_up).any(|m| {
@@ -133,7 +135,8 @@ fn coverage_property(event: CoverageEvent) -> Property<TicketModel> {
 pub enum SearchOrder {
     /// Breadth-first: finds the shortest counterexample, but keeps the whole frontier in memory.
     Breadth,
-    /// Depth-first: keeps only a 64-bit fingerprint of each visited state.
+    /// Depth-first: needs less memory, because its frontier stays small, but gives longer
+    /// counterexamples.
     Depth,
 }
 
@@ -150,15 +153,15 @@ pub struct SearchOptions {
 #[derive(Clone, Debug)]
 pub struct CheckReport {
     pub scope_name: &'static str,
-    /// Includes duplicates.
+    /// Counts a state again each time that it is reached.
     pub generated_states: usize,
     pub unique_states: usize,
     /// Length of the longest explored path.
     pub max_depth: usize,
     pub elapsed: Duration,
     pub passed_properties: usize,
-    /// Property names with their counterexamples. The latter is empty for a timeout or missing
-    /// coverage.
+    /// Each failed property's name and its counterexample. The counterexample is empty for a
+    /// timeout or for missing coverage.
     pub failures: Vec<(String, String)>,
     /// The search stopped at `max_states`, so the result covers only part of the state space.
     pub hit_state_limit: bool,
@@ -219,7 +222,9 @@ where
     report.elapsed = started_at.elapsed();
     if options.max_states.is_some_and(|max_states| report.generated_states >= max_states.get()) {
         report.hit_state_limit = true;
-        report.failures.retain(|(_, counterexample)| !counterexample.is_empty()); // coverage may come later
+        // Missing coverage, which has no counterexample, is not a failure of a partial search: the
+        // event may occur in the unexplored states.
+        report.failures.retain(|(_, counterexample)| !counterexample.is_empty());
     }
     if report.elapsed >= options.timeout {
         report.failures.push((format!("not complete within {:?}", options.timeout), String::new()));

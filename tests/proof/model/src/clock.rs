@@ -1,9 +1,11 @@
-//! Coarse time: real ticks, and clocks that count whole units at the bound of their rate.
+//! The model's coarse time. Real time advances in ticks, and each clock counts a whole number of
+//! units per tick, at the fastest or slowest rate that the drift bound allows.
 //!
 //! The drift bound is ρ = 1/5, far beyond any real clock, so that few ticks separate fast from slow
-//! and all values are integers. Per tick, a fast clock counts 3 units and a slow one 2, which is
-//! exactly the ratio (1−ρ)/(1+ρ). T = 6 gives H = 4. A slow holder's lease and a fast voter's
-//! promise then both end after 2 ticks, so an error of one unit anywhere is detected.
+//! and all values are integers. Per tick, a slow clock counts 2 units and a fast one 3, which is
+//! exactly the ratio (1−ρ)/(1+ρ). A promise of 6 units thus gives the holder a lease of 4. A slow
+//! holder's lease and a fast voter's promise then both end after 2 ticks, so an error of one unit
+//! anywhere is detected.
 
 use std::time::Duration;
 
@@ -14,14 +16,15 @@ use tierce_ticket::timing::Timing;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ClockRate(pub u64);
 
-/// A clock at 1 − ρ.
+/// The slowest rate that the drift bound ρ allows: 1 − ρ.
 pub const SLOW_RATE: ClockRate = ClockRate(2);
-/// A clock at 1 + ρ.
+/// The fastest rate that the drift bound ρ allows: 1 + ρ.
 pub const FAST_RATE: ClockRate = ClockRate(3);
 /// Violates the drift bound, to show that the checker notices a broken assumption.
 pub const OUT_OF_BOUND_RATE: ClockRate = ClockRate(1);
 
-/// Far from zero, where the subtraction of instants would saturate.
+/// Clocks start well above zero, so that computing an earlier instant neither saturates nor
+/// underflows.
 pub const INITIAL_CLOCK: u64 = 1_000;
 
 /// A whole number of microseconds, so that nothing is rounded.
@@ -43,12 +46,13 @@ pub fn holder_time_to_units(t: HolderTime) -> u64 {
     t.as_nanos() / NANOS_PER_UNIT
 }
 
-/// The arguments are in clock units. A real configuration would reject the model's ρ and g, so this
-/// bypasses validation and asserts I1 and I2 itself.
+/// The arguments are in clock units. The real validation would reject the model's large drift bound
+/// and zero slack, so this skips it, and asserts inequalities I1 and I2 of docs/protocol.md itself.
 ///
 /// # Panics
 ///
-/// Panics if I1 or I2 does not hold.
+/// Panics unless the holder's lease is exactly the promise scaled by the drift bound (I1), and the
+/// stop budget fits into that lease (I2).
 pub fn build_timing(promise: u64, stop_budget: u64) -> Timing {
     let t = Timing {
         promise: units_to_duration(promise),

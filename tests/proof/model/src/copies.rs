@@ -1,10 +1,11 @@
-//! The copies of a ticket's data (D1 to D8), with the real `ReplicationState` and two real
-//! `CopyManager`s. The copies are at two sites, or on two nodes of one site.
+//! Model checking of the rules for a ticket's data (D1 to D8 in docs/protocol.md), with the real
+//! `ReplicationState` and two real `CopyManager`s. The copies are at two sites, or on two nodes of
+//! one site.
 //!
-//! The other models prove that one site at a time holds the ticket, and that the old holder has
-//! stopped before. This one takes that as given, and the same for the nodes of a site. Its stores
-//! are lists of writes. A store that follows a primary with another history overwrites its own, as
-//! Redis does.
+//! The other models prove that one site at a time holds the ticket, and that the old holder stops
+//! before the new one starts. This model assumes both, for sites and for the nodes of a site. A
+//! store is modelled as a list of writes. A store that follows a primary with a different history
+//! would lose its own writes, as Redis does, so that counts as a violation.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -28,7 +29,7 @@ pub struct CopiesModel {
     sites: [MemberName; 2],
 }
 
-/// The remaining number of times for each kind of action.
+/// How many more times each kind of action may occur on the current path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct ActionBudget {
     writes: u8,
@@ -110,12 +111,12 @@ struct Store {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct State {
+pub struct CopiesState {
     data: ReplicationState,
     stores: [Store; 2],
     managers: [CopyManager; 2],
     holder: usize,
-    /// False during a planned move.
+    /// False between `StartMove` and `FinishMove`.
     holder_may_serve: bool,
     /// The holder got the ticket by a planned move, or is giving it up.
     is_planned_move: bool,
@@ -159,7 +160,7 @@ pub enum Action {
 }
 
 impl CopiesModel {
-    fn observe_store(&self, state: &State, index: usize) -> StoreObservation {
+    fn observe_store(&self, state: &CopiesState, index: usize) -> StoreObservation {
         let (own, other, peer) =
             (&state.stores[index], &state.stores[1 - index], &self.copy_names[1 - index]);
         let streams = |to: &Store, from: &Store| {
@@ -184,7 +185,7 @@ impl CopiesModel {
 
     fn with_manager<T>(
         &self,
-        state: &mut State,
+        state: &mut CopiesState,
         index: usize,
         call: impl FnOnce(&mut CopyManager, &CopyContext<'_>) -> T,
     ) -> T {
@@ -208,16 +209,17 @@ impl CopiesModel {
         call(&mut state.managers[index], &context)
     }
 
-    fn commit_op(&self, state: &mut State, op: &DataOp) -> Option<DataEvent> {
+    fn commit_op(&self, state: &mut CopiesState, op: &DataOp) -> Option<DataEvent> {
         let holder = Some(&self.sites[state.holder]);
-        // The ticket stays where it is when the primary moves between the nodes of a site.
+        // A move between two nodes of one site is not a planned move for the ledger, because the
+        // ticket stays at that site.
         let planned = state.is_planned_move && self.sites[0] != self.sites[1];
         let result = state.data.apply(
             op,
             TicketOwnership { holder, is_planned_move: planned, allowed_sites: &self.sites },
         );
-        // Normalize revisions to keep the state finite. Only the staleness of the delayed operation
-        // matters.
+        // Reset all revisions to 0, because growing counters would make the state space infinite. A
+        // delayed report keeps only whether its revision is current (0) or stale (`u64::MAX`).
         if let Some(DataOp::Report { copy, revision: after, .. }) = &mut state.delayed_op {
             *after = if *after == state.data.revision(copy) { 0 } else { u64::MAX };
         }
@@ -226,7 +228,7 @@ impl CopiesModel {
     }
 
     /// Returns `None` if the ledger refuses the step.
-    fn execute_step(&self, state: &mut State, index: usize, step: &CopyStep) -> Option<()> {
+    fn execute_step(&self, state: &mut CopiesState, index: usize, step: &CopyStep) -> Option<()> {
         state.managers[index].on_step_started(step);
         let source = state.stores[1 - index].clone();
         let store = &mut state.stores[index];
@@ -263,7 +265,7 @@ impl CopiesModel {
     /// Compares the ledger's loss bound with the real loss, and records any violation.
     fn check_promotion(
         &self,
-        state: &mut State,
+        state: &mut CopiesState,
         index: usize,
         bound: Option<u64>,
         automatic: bool,
@@ -271,8 +273,8 @@ impl CopiesModel {
         let log = &state.stores[index].log;
         let lost =
             state.acknowledged_writes.iter().filter(|write| !log.contains(write)).count() as u64;
-        let before = state.data.forks.iter().rev().nth(1).map(|fork| &fork.copy);
-        let diverged = before == Some(&self.copy_names[1 - index])
+        let previous_primary = state.data.forks.iter().rev().nth(1).map(|fork| &fork.copy);
+        let diverged = previous_primary == Some(&self.copy_names[1 - index])
             && !state.stores[1 - index].log.starts_with(log);
         if bound.is_some_and(|bound| lost > bound) || automatic && lost > self.max_loss {
             state.violation = Some(Violation::ExcessiveLoss);
@@ -285,7 +287,7 @@ impl CopiesModel {
         state.acknowledged_writes.retain(|write| log.contains(write));
     }
 
-    fn apply_action(&self, state: &mut State, action: Action) -> Option<()> {
+    fn apply_action(&self, state: &mut CopiesState, action: Action) -> Option<()> {
         let (holder, spend) =
             (state.holder, |remaining: &mut u8| remaining.checked_sub(1).map(|n| *remaining = n));
         match action {
@@ -339,10 +341,13 @@ impl CopiesModel {
                     (false, false, true);
             }
             Action::FinishMove => {
-                // A node waits only for the final position. The ledger checks the rest.
-                let inside = self.sites[0] == self.sites[1] && state.data.primary_demoted;
+                // Within a site, the move can finish once the old primary has reported its final
+                // position. The ledger checks at the promotion that the successor has reached it.
+                let is_demoted_within_site =
+                    self.sites[0] == self.sites[1] && state.data.primary_demoted;
                 (!state.holder_may_serve
-                    && (inside || state.data.has_all_writes(&self.copy_names[1 - holder])))
+                    && (is_demoted_within_site
+                        || state.data.has_all_writes(&self.copy_names[1 - holder])))
                 .then_some(())?;
                 (state.holder, state.holder_may_serve) = (1 - holder, true);
             }
@@ -361,7 +366,8 @@ impl CopiesModel {
                 (store.is_primary, store.is_following) = (true, false);
                 store.timeline += 1;
                 store.log.push((store.timeline, u8::MAX));
-                // Nothing prevents a manual promotion by root, so the next poll must undo it.
+                // Tierce cannot prevent an administrator from promoting a copy by hand. The copy's
+                // manager must demote it in its very next step, which therefore runs here.
                 self.apply_action(state, Action::StepManager(1 - holder))?;
             }
             Action::AcceptLoss => {
@@ -383,8 +389,9 @@ impl CopiesModel {
         Some(())
     }
 
-    /// D5: with a current report, the ledger knows exactly how many writes of a copy have diverged.
-    fn is_divergence_known(&self, state: &State) -> bool {
+    /// Checks rule D5: if the standby's last report is current, the ledger knows exactly how many
+    /// of its writes have diverged.
+    fn is_divergence_known(&self, state: &CopiesState) -> bool {
         let (primary, copy) = (&state.stores[state.holder], &state.stores[1 - state.holder]);
         let name = &self.copy_names[1 - state.holder];
         let reported = state.data.copies.get(name).and_then(|copy| copy.report.position);
@@ -404,14 +411,14 @@ impl CopiesModel {
 }
 
 impl Model for CopiesModel {
-    type State = State;
+    type State = CopiesState;
     type Action = Action;
 
-    fn init_states(&self) -> Vec<State> {
+    fn init_states(&self) -> Vec<CopiesState> {
         let mut manager = CopyManager::default();
         manager.rejoin_policy = RejoinPolicy::Reseed;
         let store = Store { timeline: 1, ..Store::default() };
-        let mut state = State {
+        let mut state = CopiesState {
             data: ReplicationState {
                 max_loss: MaxLoss::Log(Unit::Bytes.amount(self.max_loss)),
                 ..ReplicationState::default()
@@ -438,7 +445,7 @@ impl Model for CopiesModel {
         vec![state]
     }
 
-    fn actions(&self, _: &State, actions: &mut Vec<Action>) {
+    fn actions(&self, _: &CopiesState, actions: &mut Vec<Action>) {
         actions.extend([
             Action::Write,
             Action::CommitDelayedOp,
@@ -459,7 +466,7 @@ impl Model for CopiesModel {
         actions.extend((0..2).map(Action::ReportUnreachable));
     }
 
-    fn next_state(&self, before: &State, action: Action) -> Option<State> {
+    fn next_state(&self, before: &CopiesState, action: Action) -> Option<CopiesState> {
         let mut state = before.clone();
         self.apply_action(&mut state, action).map(|()| state).filter(|state| state != before)
     }
@@ -500,7 +507,7 @@ impl Model for CopiesModel {
     }
 }
 
-pub fn format_trace(path: &[(State, Option<Action>)]) -> String {
+pub fn format_trace(path: &[(CopiesState, Option<Action>)]) -> String {
     path.iter().fold(String::new(), |mut trace, (state, action)| {
         let _ = writeln!(
             trace,

@@ -1,8 +1,8 @@
 //! Commits decisions, either instantly to one global log or through the members' real ledgers.
 //!
 //! With real ledgers, each member applies the entries that its own ledger has committed. The global
-//! log then only caches the resulting registries. HIST checks that all members commit the same
-//! entries.
+//! log then only caches the resulting registries. The property HIST checks that all members commit
+//! the same entries.
 
 use std::sync::Arc;
 
@@ -22,8 +22,9 @@ impl World {
         known.map_or(self.log.len(), |n| n.min(self.log.len()))
     }
 
-    /// A real leader must wait for its previous decision to commit. Pipelining two decisions would
-    /// not add a new ordering.
+    /// True if member `i` may append an entry without exceeding `max_log` entries. With real
+    /// ledgers, it must be a leader whose entries are all committed. Allowing several uncommitted
+    /// decisions would add no new order of decisions.
     pub fn may_decide(&self, i: usize, max_log: usize) -> bool {
         match &self.ledgers {
             None => self.log.len() < max_log,
@@ -108,8 +109,9 @@ impl World {
         }
     }
 
-    /// The commit index must be durable together with a fence vote. Otherwise a restarted voter
-    /// forgets the session that it fenced, and promises the superseded one.
+    /// Called with each fence vote (R3). Without a durable commit index, a restarted voter could
+    /// fall back to a registry from before the fenced session was opened, and promise that
+    /// session's predecessor again.
     pub fn persist_commit_index(&mut self, i: usize) {
         if let Some(cluster) = &mut self.ledgers {
             let n = Arc::make_mut(cluster).node_mut(i);

@@ -3,9 +3,11 @@
 //! network, clocks, log, disks and guard are modelled.
 //!
 //! The checker explores every order of the actions in `action`, for each choice of clock rates,
-//! within the bounds of a `scope`. The invariants (`check`) are EXCL, EPOCH, no promise after a
-//! vote, and no majority of votes against a live deadline. To rule out vacuous runs, each scope
-//! lists events that it must reach, and each `mutant` must be detected.
+//! within the bounds of a `scope`. The invariants are in `check`: at most one site runs the ticket
+//! (EXCL), terms only grow (EPOCH), no voter promises a session that it has fenced, and no majority
+//! fences a session by timeout before its lease deadline. To rule out vacuous runs, each scope
+//! lists events that it must reach, and each `mutant` must be detected. Rule numbers such as R11
+//! refer to docs/protocol.md.
 //!
 //! These reductions keep the state space finite without hiding violations:
 //! - Instants are compared relative to each member's clock (`world`).

@@ -1,6 +1,7 @@
 //! Checks liveness as reachability: without further faults, the ticket runs again in bounded time.
 //!
-//! One schedule is enough to prove reachability. The simulator shows that real members find one.
+//! This module tries one fixed order of actions, which is enough to prove reachability. That real
+//! members also recover on their own timers is shown by the simulator.
 
 use tierce_ticket::entry::FenceTarget;
 
@@ -9,9 +10,10 @@ use crate::clock::voter_time;
 use crate::scope::{BudgetedAction, INITIAL_LOG_LEN, Scope};
 use crate::world::{Message, World};
 
-/// Covers two expiries of the longest T on the slowest clock, plus a quarantine.
+/// Long enough, on the slowest clock, for the longest promise to expire twice, plus the time that a
+/// restarted voter must wait before it votes.
 const MAX_TICKS: usize = 30;
-/// Far more than any schedule needs.
+/// Guards against an endless sequence of actions. A correct schedule needs far fewer.
 const MAX_STEPS_PER_TICK: usize = 200;
 
 /// True if a fault-free schedule leads to exactly one site running the ticket.

@@ -1,7 +1,8 @@
 //! An abstract global log, in which a decision is committed as soon as it is appended.
 //!
-//! Each member has applied a prefix. The real code computes the registry after each entry only
-//! once. The scopes with real ledgers check that all members agree on the entries.
+//! Each member has applied a prefix of the log. The real `Registry` is computed once per entry, and
+//! shared by all members. This assumes that the members agree on the entries, which the scopes with
+//! real ledgers check.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -25,7 +26,8 @@ pub struct DecisionLog {
     /// Tickets ever revoked by force, with the term.
     pub forced_revokes: Vec<FenceTarget>,
     newest_term: BTreeMap<TicketId, Term>,
-    /// A violation of EPOCH: a grant's term did not exceed the previous one.
+    /// Set if a grant's term did not exceed that of the previous grant, which violates the property
+    /// EPOCH.
     pub has_term_regressed: bool,
 }
 

@@ -21,13 +21,14 @@ use crate::clock::{ClockRate, holder_time, holder_time_to_units, units_to_durati
 use crate::log::DecisionLog;
 use crate::mutant::Mutant;
 
-/// Enforces the deadline D on the node's clock, even if the agent fails. Deadlines are only ever
-/// extended.
+/// Models the guard, which stops each ticket at its lease deadline even if the agent fails. A
+/// command can extend a deadline, but never shortens it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Guard {
-    /// The session's D, in clock units.
+    /// The session's lease deadline, in clock units.
     pub session_deadline: u64,
-    /// These override the session's deadline.
+    /// Deadlines of single tickets, such as one under a forced revoke. They override
+    /// `session_deadline`.
     pub pinned_deadlines: BTreeMap<TicketId, u64>,
     /// Tickets that were started, and have neither been confirmed stopped nor expired.
     pub running: BTreeMap<TicketId, Term>,
@@ -41,7 +42,8 @@ impl Guard {
         self.pinned_deadlines.get(&ticket).copied().unwrap_or(self.session_deadline)
     }
 
-    /// Assumes the worst case: a start is instant, and a stop takes until D.
+    /// Assumes the worst case: a service starts instantly, and runs until its deadline unless its
+    /// stop is confirmed earlier.
     pub fn is_running(&self, clock: u64, ticket: TicketId) -> bool {
         let runs_under_agent = self.running.contains_key(&ticket) && clock < self.deadline(ticket);
         runs_under_agent || self.orphan_deadlines.get(&ticket).is_some_and(|until| clock < *until)
@@ -115,7 +117,8 @@ pub struct Member {
     pub is_admitted: bool,
     pub applied_count: usize,
     pub promises: Arc<Promises>,
-    /// Clock reading at the last voter change or restart (R11).
+    /// The clock reading at the last voter change or restart. The wait before the next voter change
+    /// (R11) counts from it.
     pub voters_changed_at: Option<u64>,
     /// `None` for an arbitrator.
     pub site: Option<SiteState>,
@@ -172,7 +175,8 @@ impl Member {
         let promise = registry.configuration().timing.promise;
         let (now, mut touched) = (voter_time(self.clock), TouchedTickets::default());
         let promises = Arc::make_mut(&mut self.promises);
-        // R1: a larger T is durable before it is promised. The write's latency does not matter.
+        // A voter must persist a longer promise duration before it promises it (R1). The model
+        // completes that write at once, because its latency does not affect safety.
         promises.on_max_promise_persisted(promise);
         let mut reconfigured = false;
         for event in log.events_at(self.applied_count) {
@@ -252,7 +256,8 @@ impl Member {
         }
     }
 
-    /// Runs before anything else in a tick. A later renewal does not revive an expired ticket.
+    /// Stops the tickets whose deadline has passed. This runs before the holder in each tick, so
+    /// that a later renewal cannot revive an expired ticket.
     pub fn enforce_deadlines(&mut self) {
         let clock = self.clock;
         if let Some(s) = &mut self.site {
@@ -275,8 +280,8 @@ impl Member {
         }
     }
 
-    /// Restores the votes and the largest T. The registry comes from a snapshot or from a log
-    /// replay.
+    /// Restores what a voter persists: its fence votes and its longest promise duration. The
+    /// registry comes from a snapshot or from a log replay.
     pub fn restart(&mut self, log: &DecisionLog, from_snapshot: bool, mutant: Option<Mutant>) {
         let applied = self.applied_count;
         let mut disk = (*self.promises).clone();

@@ -1,7 +1,7 @@
 //! The parameters and initial states of a scope of the ticket model.
 //!
-//! The state space is the product of all enabled faults. So each scope adds only one or two to the
-//! protocol's core: renewals, votes, expiry and grants, with two sites and an arbitrator.
+//! Each enabled kind of fault multiplies the state space. So each scope adds only one or two kinds
+//! to the protocol's core: renewals, votes, expiry and grants, with two sites and an arbitrator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,14 +52,16 @@ pub enum VoterChange {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RateCombinations {
+pub enum ClockRateCombinations {
     /// Every combination of fast and slow.
     All,
-    /// The old holder slow and the others fast, and the reverse.
+    /// Two combinations: only the initial holder's clock is slow, or only that clock is fast.
     Extremes,
-    /// The old holder slow and the others fast: its lease is longest and their promises shortest.
+    /// Only the initial holder's clock is slow, which makes its lease longest and the other voters'
+    /// promises shortest.
     WorstCase,
-    /// The node slow, its coordinator and the voters fast.
+    /// The delegate node's clock is slow, and those of its coordinator and the other voters are
+    /// fast.
     SlowNode,
 }
 
@@ -71,13 +73,13 @@ pub struct Scope {
     pub arbitrator_count: u32,
     /// Members that start as non-voters.
     pub spare_members: u32,
-    /// T, in clock units.
+    /// The promise duration T, in clock units.
     pub promise: u64,
-    /// B, in clock units.
+    /// The time that the services may take to stop, in clock units.
     pub stop_budget: u64,
-    /// T after the `SetTiming` action, in clock units.
+    /// The promise duration after the `SetTiming` action, in clock units.
     pub changed_promise: u64,
-    pub clock_rates: RateCombinations,
+    pub clock_rates: ClockRateCombinations,
     /// If false, only the first site's renewals can be lost or delayed.
     pub both_sites_lossy: bool,
     /// If false, a renewal arrives within its own tick or never. A late renewal only extends the
@@ -85,9 +87,10 @@ pub struct Scope {
     pub allows_late_renewals: bool,
     /// If false, a renewal and its response are one step.
     pub async_responses: bool,
-    /// Applies only to renewals.
+    /// If set, a renewal may be delivered more than once. Other messages are never duplicated.
     pub allows_duplicates: bool,
-    /// Member indices. All other members apply each entry at once.
+    /// Indices of the members that may apply committed entries late. All others apply each entry at
+    /// once.
     pub lagging_members: &'static [usize],
     /// If false, members restart only from a snapshot.
     pub allows_log_replay: bool,
@@ -95,9 +98,10 @@ pub struct Scope {
     pub regrant: RegrantCondition,
     /// If false, decisions commit instantly to one global log.
     pub uses_real_ledgers: bool,
-    /// Member indices. Used only with real ledgers.
+    /// Indices of the members that may campaign. Used only with real ledgers.
     pub electable_members: &'static [usize],
-    /// A second node of the first site runs under delegation.
+    /// Adds a second node to the first site, which runs the ticket on a lease that the site's
+    /// coordinator delegates to it.
     pub has_delegate_node: bool,
     /// The maximum count of each action on a path. Unlisted actions are disabled.
     pub budget: &'static [(BudgetedAction, u8)],
@@ -107,7 +111,8 @@ pub struct Scope {
     pub voter_changes: &'static [VoterChange],
     /// Voter changes start only once the wipe budget is spent.
     pub changes_wait_for_wipe: bool,
-    /// Includes the initial entries. Nothing is decided once the log has this length.
+    /// Nothing is decided once the log has this length, which includes the `INITIAL_LOG_LEN`
+    /// entries.
     pub max_log_len: usize,
     /// The scope fails unless each of these events occurs on some path.
     pub required_coverage: &'static [CoverageEvent],
@@ -120,7 +125,8 @@ const MEMBER_NAMES: [&str; 7] = ["a", "b", "c", "d", "e", "f", "g"];
 pub const INITIAL_LOG_LEN: usize = 5;
 
 impl Scope {
-    /// The core alone: loss, delay, lapse, expiry and grant.
+    /// The base that the other scopes extend. Its only fault is the loss of renewals, which leads
+    /// to an expired session and a new grant.
     pub const CORE: Self = Self {
         name: "lapse",
         description: "renewals lost or late, lapse, expiry and grant in one batch, all clocks",
@@ -129,7 +135,7 @@ impl Scope {
         promise: 6,
         stop_budget: 0,
         changed_promise: 6,
-        clock_rates: RateCombinations::All,
+        clock_rates: ClockRateCombinations::All,
         both_sites_lossy: false,
         allows_late_renewals: false,
         async_responses: false,
@@ -252,10 +258,10 @@ impl Scope {
         };
         let all_fast = (1_u32 << clock_count) - 1;
         let chosen: Vec<u32> = match self.clock_rates {
-            RateCombinations::All => all.collect(),
-            RateCombinations::Extremes => vec![all_fast & !1, 1],
-            RateCombinations::WorstCase => vec![all_fast & !1],
-            RateCombinations::SlowNode => vec![all_fast & !8],
+            ClockRateCombinations::All => all.collect(),
+            ClockRateCombinations::Extremes => vec![all_fast & !1, 1],
+            ClockRateCombinations::WorstCase => vec![all_fast & !1],
+            ClockRateCombinations::SlowNode => vec![all_fast & !8],
         };
         chosen
             .into_iter()
@@ -278,7 +284,8 @@ impl Scope {
             if mutant == Some(Mutant::ClockBeyondBound) && id == 1 {
                 rate = OUT_OF_BOUND_RATE;
             }
-            // Start the member in the past, so that its quarantine is over.
+            // Start the member in the past, because a voter that has just started must wait one
+            // promise duration before it votes to fence (R2).
             let mut member =
                 Member::new(id, rate, clock - 100, if is_voter { self.promise } else { 0 });
             member.clock = clock;

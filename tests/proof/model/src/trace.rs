@@ -19,9 +19,14 @@ pub fn format_state(world: &World) -> String {
             (.., true) => "frozen",
             _ => "",
         };
-        let pace = if member.clock_rate == SLOW_RATE { "slow" } else { "fast" };
-        let _ =
-            write!(s, "{}{{{pace} {}/{}", member_name(i), member.applied_count, world.log.len());
+        let rate_label = if member.clock_rate == SLOW_RATE { "slow" } else { "fast" };
+        let _ = write!(
+            s,
+            "{}{{{rate_label} {}/{}",
+            member_name(i),
+            member.applied_count,
+            world.log.len()
+        );
         for session in &world.log.sessions {
             let remaining_ms =
                 member.promises.remaining_promise(voter_time(member.clock), *session).as_millis();

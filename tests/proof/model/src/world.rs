@@ -5,12 +5,12 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use tierce_ticket::registry::Ticket;
 use tierce_ticket::delegation::{DelegatedLease, DelegationResponse};
 use tierce_ticket::entry::{FenceTarget, FenceVote, Op, Payload, Proof};
 use tierce_ticket::holder::{Holder, HolderRequest};
 use tierce_ticket::ids::{ConfigIndex, MemberId, RenewalSeq, SessionId, Term, TicketId};
 use tierce_ticket::message::{RenewRequest, RenewResponse, RenewVerdict};
+use tierce_ticket::registry::Ticket;
 use tierce_ticket::registry::{Registry, RegistryEvent, Session};
 use tierce_ticket::time::VoterTime;
 
@@ -194,7 +194,8 @@ impl World {
         self.coverage.0 & (1 << event as u32) != 0
     }
 
-    /// Reflects what physically runs, including orphans and the delegate node.
+    /// True if the service really runs at site `i`, whatever the registry says. That includes a
+    /// service left by a crashed agent, and one on the delegate node.
     pub fn is_running_at(&self, i: usize) -> bool {
         let member = &self.members[i];
         let runs_locally =
@@ -266,8 +267,9 @@ impl World {
         let voters = self.log.registry_at(member.applied_count).configuration().voter_ids();
         for to in voters {
             let msg = Message::Renew { site: i, to, renew, sent_at };
-            // A site's own voter responds directly. A perfect network for the successor is the
-            // worst case, because the successor then runs earliest and longest.
+            // A site's renewal to itself needs no network. The renewals of a site that is not
+            // lossy, the successor, also arrive at once. That is the worst case for safety, because
+            // the successor then runs earliest and longest.
             if to == local_id || !scope.is_lossy(i) {
                 self.deliver(scope, msg, mutant);
             } else {
@@ -284,8 +286,9 @@ impl World {
                     return;
                 }
                 let response = self.handle_renewal(voter_index, site, renew, mutant);
-                // Deliver the response at once if the scope allows. That gives the longest lease,
-                // and a later notice of a forced revoke would pin the same deadline.
+                // Deliver the response at once if the scope allows. That hides no violation: the
+                // earliest response gives the longest lease, and a ticket under a forced revoke
+                // gets the same final deadline whenever the response arrives.
                 let msg = Message::RenewResponse { site, from: to, response, sent_at };
                 if scope.async_responses && voter_index != site || !self.members[site].is_active() {
                     if !self.in_flight.contains(&msg) {
@@ -327,8 +330,8 @@ impl World {
         self.in_flight.iter().filter_map(seq).max()
     }
 
-    /// Applies R1, and records a violation of R3 if the voter promises a session that it has
-    /// fenced.
+    /// Lets the voter answer the renewal (R1). Records a violation if it promises a session that it
+    /// has fenced (R3).
     fn handle_renewal(
         &mut self,
         voter_index: usize,
@@ -349,7 +352,7 @@ impl World {
         let promises = Arc::make_mut(&mut member.promises);
         let mut response =
             promises.handle_renewal(voter_time(member.clock), renew, registry, index, promise);
-        response.voter_time = VoterTime::UNKNOWN; // the audit has no part in this model
+        response.voter_time = VoterTime::UNKNOWN; // the model does not check clock drift
         if let RenewVerdict::Promised { revoking, promise, .. } = &mut response.verdict {
             if mutant == Some(Mutant::ForcedRevokeOmitted) {
                 revoking.clear();
@@ -367,7 +370,8 @@ impl World {
         response
     }
 
-    /// Members that may not lag apply the entry at once.
+    /// Appends the entry to the global log. Active members apply it at once, unless the scope lets
+    /// them lag.
     pub fn commit_entry(&mut self, scope: &Scope, payload: Payload, mutant: Option<Mutant>) {
         let events = Arc::make_mut(&mut self.log).append(payload);
         for event in &*events {
@@ -427,8 +431,8 @@ impl World {
         let max_age = duration_to_units(scope.longest_timing().usable_lease());
         let node_clock = self.delegate_node.as_ref().map_or(0, |n| n.clock);
         self.in_flight.retain(|msg| match msg {
-            // An older renewal cannot extend the lease, and would only delay the voter's fence
-            // vote.
+            // A renewal that is older than the lease cannot extend that lease. It is dropped,
+            // because it could only delay the voter's fence vote, which is always safe.
             Message::Renew { site, renew, sent_at, .. } => {
                 let age = members[*site].clock - sent_at;
                 members[*site].session() == Some(renew.session)

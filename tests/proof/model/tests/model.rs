@@ -44,8 +44,8 @@ fn state_counts_do_not_depend_on_search_order() {
     // counts would depend on which state was visited first.
     for name in ["lapse", "restart", "pause", "restart-on-ledger", "ledger-elections"] {
         let scope = AnyScope::find_by_name(name).expect("known scope");
-        let state_counts = [BREADTH_FIRST, DEPTH_FIRST].map(|effort| {
-            let report = scope.check(None, effort);
+        let state_counts = [BREADTH_FIRST, DEPTH_FIRST].map(|options| {
+            let report = scope.check(None, options);
             assert!(
                 report.failures.is_empty(),
                 "{}\n{:#?}",
@@ -104,7 +104,8 @@ fn state_digest_does_not_depend_on_absolute_time() {
 
 #[test]
 fn ledger_digest_does_not_depend_on_absolute_time() {
-    // The digest omits clocks and cumulative counters, so these must not affect later states.
+    // The digest omits clocks and cumulative counters. That is sound only if two states that differ
+    // just in those values also have successors with equal digests.
     for scope in ledger::scope::small_scopes() {
         let first = scope.initial_state();
         let second =

@@ -87,7 +87,8 @@ impl Detector {
     }
 }
 
-/// `driver_mutant` is `None` for a mutant in the core, which the caller must have activated.
+/// Searches `scope` for a violation. To test a mutant of `tierce_ticket`, the caller activates it
+/// first and passes `None` as `driver_mutant`.
 pub(crate) fn detect_with_model(
     scope: &AnyScope,
     driver_mutant: Option<Mutant>,
@@ -95,36 +96,38 @@ pub(crate) fn detect_with_model(
 ) -> Option<Detection> {
     let started_at = Instant::now();
     let detector_name = format!("model, scope {}", scope.name());
-    let effort = SearchOptions {
+    let options = SearchOptions {
         order: SearchOrder::Breadth,
         threads: thread_count(),
         timeout,
         max_states: None,
     };
-    let report = match catch_panic(|| scope.check(driver_mutant, effort)) {
+    let report = match catch_panic(|| scope.check(driver_mutant, options)) {
         Ok(report) => report,
         Err(message) => {
-            let effort = "an assertion during the search".to_owned();
+            let options = "an assertion during the search".to_owned();
             return Some(Detection {
                 detector_name,
                 violation: truncated_first_line(&message),
-                search_effort: effort,
+                search_effort: options,
                 elapsed: started_at.elapsed(),
             });
         }
     };
-    // Only a failure with a trace is a violation. Missing coverage or an unfinished search is not.
+    // The report also lists missing coverage and an unfinished search as failures. Those have no
+    // counterexample trace, and do not count as detecting the mutant.
     let (violation, _) = report.failures.iter().find(|(_, trace)| !trace.is_empty())?;
-    let effort = format!("{} states", report.generated_states);
+    let options = format!("{} states", report.generated_states);
     Some(Detection {
         detector_name,
         violation: violation.clone(),
-        search_effort: effort,
+        search_effort: options,
         elapsed: started_at.elapsed(),
     })
 }
 
-/// A failing seed counts only if it passes without the mutant.
+/// Runs seeds with `bug` enabled until one fails. Returns `None` if none fails, or if that seed
+/// also fails without the bug.
 pub(crate) fn detect_with_site_sim(bug: site_mutants::Bug) -> Option<Detection> {
     let started_at = Instant::now();
     let failure = |seed| catch_panic(|| site::run_seed(seed, false)).err();

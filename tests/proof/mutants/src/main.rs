@@ -1,7 +1,8 @@
 //! `tierce-mutants`: breaks one rule at a time and checks that a test detects the violation.
 //!
-//! A mutant breaks a rule in a core (`tierce_ticket::mutants`, `tierce_enforcement::mutants`), or
-//! in the model's stand-in for the drivers (`tierce_model::mutant`). The run fails if one survives.
+//! A mutant breaks a rule in a real state machine (`tierce_ticket::mutants`,
+//! `tierce_enforcement::mutants`), or in the model checker's stand-in for the code that drives the
+//! protocol (`tierce_model::mutant`). The run fails if a mutant survives, that is, goes undetected.
 
 mod assignments;
 mod detector;
@@ -28,8 +29,8 @@ const RULES_REQUIRING_MUTANTS: [&str; 39] = [
     "R12", "R13", "R14", "R15", "R16", "R17", "R18", "R19", "R20", "R21", "I1", "I2", "I3", "I5",
     "D1", "D2", "D3", "D4", "D5", "D6", "D7", "D8", "C3", "C4", "C6",
 ];
-/// Names of mutants or rule tests for a quick self-check. A surviving canary means that the
-/// detectors are broken.
+/// Selects the mutants that `--canary` runs, by their own name or by the name of their rule test.
+/// They are easy to detect, so a survivor means that the detectors are broken.
 const CANARIES: [&str; 3] =
     ["votes-early", "promise-after-vote", "a leader that receives nothing steps down"];
 
@@ -46,14 +47,15 @@ struct Args {
     /// Runs only a few mutants, to check that the model checker and the simulator work.
     #[arg(long)]
     canary: bool,
-    /// Tries every detector on each mutant, with this time limit each. Survivors do not fail the
-    /// run.
+    /// Tries every detector on each protocol mutant, with this time limit for each search.
+    /// Survivors do not fail the run.
     #[arg(long, value_name = "SECONDS")]
     explore: Option<u64>,
     /// With --explore: tries only the model scopes whose names contain this text.
     #[arg(long, value_name = "TEXT", requires = "explore")]
     scopes: Option<String>,
-    /// Writes the result table between the markers of this Markdown file.
+    /// Writes the result table into this Markdown file, between its "mutants: begin" and "mutants:
+    /// end" comments.
     #[arg(long, value_name = "FILE")]
     page: Option<PathBuf>,
 }

@@ -12,7 +12,8 @@ const BEGIN_MARKER: &str =
     "<!-- mutants: begin; written by tests/run mutants --page docs/safety.md -->\n";
 const END_MARKER: &str = "<!-- mutants: end -->\n";
 
-/// Fails if the file lacks either marker. Text outside the markers is preserved.
+/// Replaces the text between `BEGIN_MARKER` and `END_MARKER` in the file at `path`. Fails if either
+/// marker is missing.
 pub(crate) fn update_result_table(
     path: &Path,
     rows: &[(AnyMutant, Option<Detection>)],

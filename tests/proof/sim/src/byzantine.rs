@@ -1,7 +1,6 @@
 //! Simulates one malicious member, which sends messages on behalf of others (R20) and forges
 //! entries while it leads (R21). All invariants must still hold.
 
-use tierce_ticket::registry::Ticket;
 use tierce_tests::random::Random;
 use tierce_ticket::command::Command;
 use tierce_ticket::durable::StoreAge;
@@ -12,6 +11,7 @@ use tierce_ticket::ids::{
 use tierce_ticket::member::{Input, Member};
 use tierce_ticket::message::{Envelope, Message, Readiness, RenewRequest};
 use tierce_ticket::registry::ActiveGrant;
+use tierce_ticket::registry::Ticket;
 use tierce_ticket::signature::Statement;
 
 use crate::World;
@@ -19,22 +19,22 @@ use crate::plan::{Fault, FaultPlan, SimConfig, TICKET_NAMES};
 
 const LIES_PER_FAULT: usize = 4;
 
-/// Picks one liar from the seed, and spreads its forgeries over the whole plan.
+/// Picks one malicious node from the seed, and adds its forgeries at random times in `plan`.
 pub fn add_byzantine_faults(seed: u64, config: &SimConfig, mut plan: FaultPlan) -> FaultPlan {
     let node_count = (config.site_count + config.arbitrator_count) as u64;
     let mut rng = Random::new(seed ^ 0x11E5);
     let (liar, end) = (rng.below(node_count) as usize, plan.last().map_or(0, |(at, _)| *at));
     for _ in 0..LIES_PER_FAULT * plan.len() {
         let to = (liar + 1 + rng.below(node_count - 1) as usize) % node_count as usize;
-        plan.push((rng.below(end + 1), Fault::Forge { liar, to }));
+        plan.push((rng.below(end + 1), Fault::ForgeMessageOrEntry { liar, to }));
     }
     plan.sort_by_key(|(at, _)| *at);
     plan
 }
 
 impl World {
-    /// Sends `to` a forged message, or appends a forged entry if `liar` leads. Returns `false` if
-    /// no forgery is possible in the current state.
+    /// Makes node `liar` send a forged message to node `to`. If `liar` is the leader, it usually
+    /// appends a forged entry instead. Returns `false` if nothing was forged.
     pub(crate) fn inject_forgery(&mut self, liar: usize, to: usize) -> bool {
         let Some((cluster, liar_id)) = self.nodes[liar].member.as_ref().and_then(Member::identity)
         else {
@@ -57,7 +57,8 @@ impl World {
         };
         let cluster = if self.rng.chance_percent(5) { ClusterId::default() } else { cluster };
         let from = self.nodes[liar].name.clone();
-        // Do not inflate the store age: under R5b the liar would only exclude itself.
+        // Do not inflate the store's counters. The liar's real store would later look rolled back
+        // (R5b), so the liar would only exclude itself.
         let age = StoreAge { open_count: 0, record_count: 0 };
         self.step(
             to,
@@ -69,8 +70,9 @@ impl World {
         true
     }
 
-    /// Targets another site's ticket and session. The liar never votes under its own ID, because
-    /// one early vote of three can end a live session, and no rule prevents that.
+    /// Builds a message that attacks another site's ticket or session. The liar never casts a fence
+    /// vote under its own ID. With three voters, one premature vote can complete a majority against
+    /// a live session, and the protocol does not defend against that.
     fn random_forged_message(&mut self, liar: usize, liar_id: MemberId) -> Option<Message> {
         let ticket = TicketId(1 + self.rng.below(TICKET_NAMES.len() as u64) as u32);
         let liar_name = self.nodes[liar].name.clone();
@@ -85,8 +87,8 @@ impl World {
         let voter = MemberId(1 + self.rng.below(5) as u32);
         let (signer, kind) =
             (if self.rng.chance_percent(50) { liar_id } else { victim }, self.rng.below(7));
-        let command = |by, statement| {
-            let statements = vec![self.sign_as(liar, by, statement)];
+        let command = |claimed_signer, statement| {
+            let statements = vec![self.sign_as(liar, claimed_signer, statement)];
             let command = Command::Signed { statements, note: String::new() };
             Message::Command { request: RequestId(1), command }
         };
@@ -96,10 +98,10 @@ impl World {
             1 => command(signer, Statement::Close(session)),
             2 => {
                 let incarnation = Incarnation([7; 16]);
-                let after = registry.last_session_opened_by(victim);
+                let previous = registry.last_session_opened_by(victim);
                 command(
                     victim,
-                    Statement::Open { incarnation, supersedes: Some(session), previous: after },
+                    Statement::Open { incarnation, supersedes: Some(session), previous },
                 )
             }
             3 => Message::Renew(RenewRequest { session, seq: RenewalSeq(1) }),

@@ -1,4 +1,4 @@
-//! A simulated clock with its own rate and offset, which stops while its guest is paused.
+//! A simulated clock with its own rate and offset. It stops while its virtual machine is paused.
 
 use crate::MS;
 

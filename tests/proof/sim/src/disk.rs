@@ -1,8 +1,8 @@
 //! A simulated disk with pending writes, write failures and corruption.
 //!
-//! The real journal makes writes atomic and truncates a torn tail, as its own tests show on real
-//! disks. A crash therefore keeps a prefix of whole pending writes. Checksums detect corruption
-//! when the journal is opened, and the store is then refused (R5a).
+//! A simulated crash keeps a prefix of the pending writes, and never part of one. This matches the
+//! real journal, which truncates a partly written tail and is tested for that on real disks.
+//! Corruption is noticed only when the store is opened, and the store is then refused (R5a).
 
 use std::collections::VecDeque;
 
@@ -21,7 +21,7 @@ struct PendingWrite {
 pub struct Backup {
     store_id: StoreId,
     records: Vec<MemberRecord>,
-    age: StoreAge,
+    store_counters: StoreAge,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,10 +34,11 @@ pub enum DiskHealth {
 #[derive(Clone, Debug)]
 pub struct Disk {
     pub store_id: StoreId,
-    /// Counts openings and written records. Restoring a backup rolls it back.
-    pub store_age: StoreAge,
-    /// The number of records known to be durable. The machine keeps it outside the disk until
-    /// power-off, to detect a rolled-back store.
+    /// How often the store was opened, and how many records were written to it. Restoring a backup
+    /// rolls both counters back.
+    pub store_counters: StoreAge,
+    /// Models the boot marker (R5c): the number of durable records, kept on a tmpfs and therefore
+    /// lost at power-off. A store with fewer records has been rolled back.
     pub durable_watermark: Option<u64>,
     durable_records: Vec<MemberRecord>,
     pending_writes: VecDeque<PendingWrite>,
@@ -47,7 +48,7 @@ pub struct Disk {
     pub busy_until: u64,
     pub health: DiskHealth,
     pub max_latency_ns: u64,
-    /// Goes unnoticed until the member next opens the store.
+    /// The member notices the corruption only when it next opens the store.
     pub is_corrupt: bool,
 }
 
@@ -55,7 +56,7 @@ impl Disk {
     pub fn new(store: StoreId) -> Self {
         Self {
             store_id: store,
-            store_age: StoreAge::default(),
+            store_counters: StoreAge::default(),
             durable_watermark: None,
             durable_records: Vec::new(),
             pending_writes: VecDeque::new(),
@@ -83,7 +84,7 @@ impl Disk {
             if w.is_checkpoint {
                 self.durable_records.clear();
             }
-            self.store_age.record_count += w.records.len() as u64;
+            self.store_counters.record_count += w.records.len() as u64;
             self.durable_records.extend(w.records);
         }
     }
@@ -115,14 +116,14 @@ impl Disk {
         Backup {
             store_id: self.store_id,
             records: self.durable_records.clone(),
-            age: self.store_age,
+            store_counters: self.store_counters,
         }
     }
 
     /// Does nothing if the disk was wiped after the backup was taken.
     pub fn restore(&mut self, backup: Backup) {
         if backup.store_id == self.store_id {
-            (self.durable_records, self.store_age) = (backup.records, backup.age);
+            (self.durable_records, self.store_counters) = (backup.records, backup.store_counters);
             self.pending_writes.clear();
         }
     }

@@ -1,4 +1,5 @@
-//! Simulates each node's runner and guard, and asserts the invariants EXCL and EPOCH.
+//! Simulates how each node starts, stops and kills its services. Also asserts that no two sites run
+//! the same ticket (EXCL), and that the members agree on the terms of grants (EPOCH).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use crate::node::{RunningService, StopDuration};
 use crate::world::{SimEvent, World, sim_log};
 
 impl World {
-    pub(crate) fn execute_runner_command(
+    pub(crate) fn execute_holder_command(
         &mut self,
         i: usize,
         incarnation: u64,
@@ -27,7 +28,7 @@ impl World {
                 let n = &mut self.nodes[i];
                 n.services.insert(*ticket, RunningService { term: *term });
                 n.guard_deadlines.insert(*ticket, n.session_deadline);
-                n.pinned_tickets.remove(ticket);
+                n.unrenewed_tickets.remove(ticket);
             }
             HolderCommand::Stop { ticket, term, .. } => {
                 let budget = self.timing.stop_budget.as_nanos() as u64;
@@ -50,7 +51,7 @@ impl World {
                 let n = &mut self.nodes[i];
                 n.session_deadline = *deadline;
                 for (ticket, d) in &mut n.guard_deadlines {
-                    if !n.pinned_tickets.contains(ticket) {
+                    if !n.unrenewed_tickets.contains(ticket) {
                         *d = *deadline;
                     }
                 }
@@ -59,7 +60,7 @@ impl World {
             HolderCommand::SetTicketDeadline { ticket, deadline } => {
                 let d = self.nodes[i].guard_deadlines.entry(*ticket).or_default();
                 *d = (*d).max(*deadline); // the guard never shortens a deadline
-                self.nodes[i].pinned_tickets.insert(*ticket);
+                self.nodes[i].unrenewed_tickets.insert(*ticket);
                 self.arm_guard(i, *deadline);
             }
         }
@@ -69,14 +70,15 @@ impl World {
         }
     }
 
-    /// Schedules a check at D − W on the node's clock, which kills any service that is still
-    /// running.
+    /// Schedules the guard's check for one watchdog timeout before `deadline` (D − W), by the
+    /// node's clock. The check kills the services whose deadline has not been extended by then.
     pub(crate) fn arm_guard(&mut self, i: usize, deadline: HolderTime) {
         let at = self.nodes[i].clock.sim_time_at(deadline.minus(self.timing.watchdog).as_nanos());
         self.schedule(at, SimEvent::GuardCheck { node: i });
     }
 
-    /// Needed after a pause or a rate change, which invalidates the scheduled times.
+    /// Schedules the guard's checks again. Call this after the node's clock has resumed or changed
+    /// its rate, because the deadlines then fall on different simulation times.
     pub(crate) fn rearm_guard(&mut self, i: usize) {
         let deadlines: BTreeSet<HolderTime> =
             self.nodes[i].guard_deadlines.values().copied().collect();

@@ -24,7 +24,7 @@ impl World {
         }
     }
 
-    /// Also cancels fencing operations in progress.
+    /// Fencing operations that are still in progress will power nothing off.
     pub fn remove_fence_devices(&mut self) {
         for i in 0..self.nodes.len() {
             if !std::mem::take(&mut self.nodes[i].fence_targets).is_empty()
@@ -78,10 +78,11 @@ impl World {
         }
     }
 
-    /// Does nothing if the node was started in the meantime.
+    /// Does nothing if the node was started after it was fenced. `incarnation` is the node's
+    /// incarnation right after the power-off.
     pub(crate) fn boot_after_fencing(&mut self, i: usize, incarnation: u64) {
         if self.nodes[i].incarnation == incarnation && self.nodes[i].member.is_none() {
-            self.start(i);
+            self.start_member(i);
         }
     }
 }

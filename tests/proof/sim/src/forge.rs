@@ -1,8 +1,9 @@
 //! Simulates a leader that forges entries, using only its own key (R21).
 //!
-//! The real member cannot forge anything. So the leader appends a no-op placeholder, and the
-//! network substitutes the forgery. A forgery that takes effect makes the registries diverge
-//! (HIST).
+//! The real `Member` code cannot be made to forge anything. So the leader appends a placeholder
+//! entry without effect, and the simulated network replaces it with the forgery on the way to the
+//! followers. If they accept it, their registries differ from the leader's, and the HIST check
+//! fails.
 
 use tierce_ticket::command::Command;
 use tierce_ticket::entry::{FenceTarget, FenceVote, Op, Payload, Proof, SiteState};
@@ -47,7 +48,9 @@ impl World {
         Op::Signed(Box::new(self.sign_as(key_node, claimed_signer, statement)))
     }
 
-    /// Returns `None` unless another member holds the ticket and a second session could receive it.
+    /// Builds alternative forged entries, each of which tries to take `ticket` from its holder.
+    /// Returns `None` unless a member other than `forger` holds the ticket, and another session
+    /// could receive it.
     pub(crate) fn forged_takeover_entries(
         &self,
         forger: usize,
@@ -85,7 +88,8 @@ impl World {
         let mut entries = Vec::new();
         for (op, statements) in attacks {
             let ops = vec![op, Op::Grant { ticket, to, automatic: false }];
-            // Signed in the victim's name, signed in the leader's own name, and not signed.
+            // Try each attack in three forms: signed in the name of the required signers, signed in
+            // the forger's own name, and unsigned.
             for signer_override in [None, Some(forger_id)] {
                 let signed = statements.iter().map(|(signer, s)| {
                     self.signed_op(forger, signer_override.unwrap_or(*signer), s.clone())
@@ -100,10 +104,10 @@ impl World {
     /// Returns `false` unless `forger` is a running leader that has applied its whole log.
     pub(crate) fn append_forged_entry(&mut self, forger: usize, ops: Vec<Op>) -> bool {
         let is_idle_leader = |m: &Member| {
-            let both = m.ledger().zip(m.registry());
+            let ledger_and_registry = m.ledger().zip(m.registry());
             m.is_ready_leader()
-                && both.is_some_and(|(l, d)| {
-                    !l.is_transferring_leadership() && l.last_index() == d.last_applied()
+                && ledger_and_registry.is_some_and(|(l, registry)| {
+                    !l.is_transferring_leadership() && l.last_index() == registry.last_applied()
                 })
         };
         let can_forge = self.nodes[forger].is_responsive()
@@ -125,7 +129,8 @@ impl World {
         can_forge
     }
 
-    /// Returns `None` if the envelope can be sent unchanged.
+    /// Returns a copy of `envelope` in which forged entries replace their placeholders. `None`
+    /// means that the original can be sent.
     pub(crate) fn substitute_forgeries(&self, envelope: &Envelope) -> Option<Envelope> {
         let mut envelope = (!self.forged_entries.is_empty()).then(|| envelope.clone())?;
         let Message::Ledger(LedgerMessage::Append(append)) = &mut envelope.message else {

@@ -21,7 +21,8 @@ pub fn ticket_name(s: &str) -> TicketName {
     s.parse().expect("valid name")
 }
 
-/// Regrants after a lapse, and does not limit the rate of moves.
+/// A policy that allows a takeover as soon as the lease has expired, and does not limit the rate of
+/// moves.
 pub fn test_policy(mode: FailoverMode) -> Policy {
     Policy {
         mode,
@@ -51,10 +52,11 @@ impl World {
     /// Submits the command at `node`, and runs the simulation until its outcome arrives.
     ///
     /// # Panics
-    /// If there is no outcome within 15 s plus 6 T.
+    /// If there is no outcome within 15 s plus six promise durations of virtual time.
     pub fn execute(&mut self, node: usize, command: Command) -> Outcome {
         let request = self.submit(node, command);
-        // An admission waits out T several times (R11).
+        // Admitting a member takes several voter changes, which must be one promise duration apart
+        // (R11).
         let timeout_ms = 15_000 + 6 * self.timing.promise.as_millis() as u64;
         let has_outcome =
             self.run_until(timeout_ms, |w| w.nodes[node].outcomes.contains_key(&request));
@@ -84,7 +86,7 @@ impl World {
         }
     }
 
-    /// Also requires that every site has a session.
+    /// True if every member is running and active, and every site has a session.
     pub fn all_members_active(&self) -> bool {
         self.nodes.iter().all(|n| {
             n.member.as_ref().is_some_and(|m| {
@@ -101,7 +103,12 @@ impl World {
     }
 
     /// Founds a cluster, and waits until ticket `web` (ID 1) runs at site a.
-    pub fn with_ticket(seed: u64, sites: usize, arbitrators: usize, mode: FailoverMode) -> Self {
+    pub fn with_running_ticket(
+        seed: u64,
+        sites: usize,
+        arbitrators: usize,
+        mode: FailoverMode,
+    ) -> Self {
         let mut w = Self::new(seed, sites, arbitrators);
         assert!(
             w.run_until(10_000, World::all_members_active),

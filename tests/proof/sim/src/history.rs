@@ -1,9 +1,9 @@
 //! Checks that all members apply the same entries (HIST), and that clients see a linearizable
 //! history.
 //!
-//! The log index orders all decisions, so it suffices that this order respects real time. A command
-//! must get a higher index than any that completed before it was submitted, and a read must see all
-//! of those.
+//! The log index already orders all decisions, so the history is linearizable if that order
+//! respects real time. A write must get a higher index than every request that completed before the
+//! write was submitted. A read must report an index at least as high as those requests.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,8 +14,8 @@ use tierce_ticket::registry::RegistryEvent;
 
 #[derive(Debug, Default)]
 pub struct History {
-    /// Each promotion comes with the loss that the ledger recorded. `replication` drains this
-    /// queue.
+    /// Promotions of data copies, each with the data loss that the ledger recorded for it. The
+    /// `replication` module drains this queue and checks the actual loss.
     pub(crate) unchecked_promotions: VecDeque<(Fork, Option<Loss>)>,
     applied_events: BTreeMap<LogIndex, Vec<RegistryEvent>>,
     pending_requests: BTreeMap<RequestId, PendingRequest>,

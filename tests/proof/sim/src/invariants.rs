@@ -3,15 +3,16 @@
 
 use std::collections::BTreeSet;
 
-use tierce_ticket::registry::Ticket;
 use tierce_ticket::entry::FenceTarget;
 use tierce_ticket::holder::HolderCommand;
 use tierce_ticket::ids::StoreId;
 use tierce_ticket::message::{Message, RenewVerdict};
 use tierce_ticket::registry::Registry;
+use tierce_ticket::registry::Ticket;
 use tierce_ticket::signature::{SignedStatement, Statement};
 
-/// Keyed by store, because a vote binds its voter across restarts until the store is replaced.
+/// The fence votes that have been sent. They are keyed by the voter's store, because a vote binds
+/// the voter across restarts until that store is replaced.
 #[derive(Debug, Default)]
 pub struct SentVotes {
     votes: BTreeSet<(StoreId, FenceTarget)>,

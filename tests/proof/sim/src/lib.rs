@@ -3,11 +3,12 @@
 //! Each seed runs on one thread with a fixed order of events, so a failure replays exactly. The
 //! simulator uses the daemons' own [`tierce_ticket::member::Member`] and the real wire codec. It
 //! models:
-//! - clocks that drift within ρ, or beyond it to exercise the clock audit (`clock`);
+//! - clocks that drift within the permitted rate error ρ, or beyond it to exercise the detection of
+//!   faulty clocks (`clock`);
 //! - a network that delays, drops, duplicates, reorders and partitions (`network`);
 //! - disks that lose unsynced writes, fill up, fail and get corrupted (`disk`);
 //! - nodes that crash, freeze, lose power, or are paused together with their clocks;
-//! - guards that stop dependents at D − W.
+//! - guards that kill the services one watchdog timeout before the lease deadline (D − W).
 //!
 //! These invariants are asserted after every event:
 //! - EXCL: at most one site runs services under a ticket (`enforcement`);

@@ -6,7 +6,7 @@ use tierce_ticket::configuration::Role;
 use tierce_ticket::durable::DurableState;
 use tierce_ticket::ids::{ClusterId, Incarnation, MemberName};
 use tierce_ticket::member::{FoundingPlan, Input, Member, MemberSettings, PlannedMember};
-use tierce_ticket::replay::RecordedEventKind as ReplayKind;
+use tierce_ticket::replay::RecordedEventKind;
 use tierce_ticket::signature::SimulatedScheme;
 use tierce_ticket::time::HolderTime;
 
@@ -14,14 +14,16 @@ use crate::disk::Backup;
 use crate::world::{SimEvent, World, sim_log};
 
 impl World {
-    /// Leaves the member down if its store is corrupt (R5a) or behind the durable watermark.
-    pub fn start(&mut self, i: usize) {
+    /// Starts the member on node `i`. The member stays down if its store is corrupt (R5a), or if
+    /// `durable_watermark` shows that the store was rolled back.
+    pub fn start_member(&mut self, i: usize) {
         if self.nodes[i].disk.is_corrupt {
             sim_log!(self, "{:<6} refuses its damaged store", self.nodes[i].name);
             return;
         }
         let disk = &self.nodes[i].disk;
-        if disk.durable_watermark.is_some_and(|written| written > disk.store_age.record_count) {
+        if disk.durable_watermark.is_some_and(|written| written > disk.store_counters.record_count)
+        {
             sim_log!(self, "{:<6} refuses its older store", self.nodes[i].name);
             return;
         }
@@ -35,7 +37,7 @@ impl World {
         let random = self.rng.next_u64();
         let n = &mut self.nodes[i];
         n.incarnation += 1;
-        n.disk.store_age.open_count += 1;
+        n.disk.store_counters.open_count += 1;
         n.is_frozen = false;
         n.deferred_sends.clear();
         n.inbox.clear();
@@ -43,7 +45,7 @@ impl World {
         n.readiness_sent_for = None;
         // A new agent's renewals extend only the tickets that it started. Inherited ones keep their
         // deadline.
-        n.pinned_tickets = n.services.keys().copied().collect();
+        n.unrenewed_tickets = n.services.keys().copied().collect();
         let mut boot = [n.incarnation as u8; 16];
         boot[0] = i as u8 + 1;
         boot[8..].copy_from_slice(&random.to_le_bytes());
@@ -51,7 +53,7 @@ impl World {
             name: n.name.clone(),
             role: n.role,
             store: n.disk.store_id,
-            store_age: n.disk.store_age,
+            store_age: n.disk.store_counters,
             store_known_intact: n.disk.durable_watermark.is_some(),
             incarnation: Incarnation(boot),
             seed: random,
@@ -59,7 +61,7 @@ impl World {
             founding_plan: (n.role == Role::Site).then_some(plan),
             new_cluster_id: ClusterId([9; 16]),
         };
-        let started = ReplayKind::Start {
+        let started = RecordedEventKind::Start {
             settings: settings.clone(),
             records: n.disk.durable_records().to_vec(),
         };
@@ -106,7 +108,7 @@ impl World {
         let clock = self.local_time(i);
         self.nodes[i].member = None;
         self.nodes[i].pending_effects.clear();
-        self.record_replay_event(i, clock, Some(ReplayKind::Exit));
+        self.record_replay_event(i, clock, Some(RecordedEventKind::Exit));
         self.nodes[i].is_frozen = false;
         self.nodes[i].incarnation += 1;
         let crashed = self.nodes[i].name.clone();
@@ -127,7 +129,7 @@ impl World {
         n.disk.durable_watermark = None;
         n.services.clear();
         n.guard_deadlines.clear();
-        n.pinned_tickets.clear();
+        n.unrenewed_tickets.clear();
         n.session_deadline = HolderTime::default();
     }
 

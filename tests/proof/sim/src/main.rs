@@ -261,7 +261,7 @@ fn accumulate_stats(total: &mut RunStats, stats: &RunStats) {
     for (kind, count) in &stats.faults_by_kind {
         let combined = total.faults_by_kind.entry(kind).or_default();
         combined.injected += count.injected;
-        combined.while_held += count.while_held;
+        combined.while_ticket_held += count.while_ticket_held;
     }
 }
 
@@ -278,18 +278,20 @@ fn format_summary(stats: &RunStats, elapsed: Duration) -> String {
     )
 }
 
-/// Returns `false` if 200 or more seeds never injected some kind of fault while a ticket was held.
-fn report_fault_coverage(stats: &RunStats, seeds: u64) -> bool {
+/// Prints how often each kind of fault was injected. Returns `false` if some kind was never
+/// injected while a ticket was held. A run of fewer than 200 seeds always passes, because it may
+/// miss a kind by chance.
+fn report_fault_coverage(stats: &RunStats, seed_count: u64) -> bool {
     println!("{:<14} {:>8} {:>12}", "fault", "done", "while held");
     let mut uncovered = Vec::new();
     for kind in REQUIRED_FAULT_KINDS {
         let count = stats.faults_by_kind.get(kind).copied().unwrap_or_default();
-        println!("{kind:<14} {:>8} {:>12}", count.injected, count.while_held);
-        if count.while_held == 0 {
+        println!("{kind:<14} {:>8} {:>12}", count.injected, count.while_ticket_held);
+        if count.while_ticket_held == 0 {
             uncovered.push(kind);
         }
     }
-    if seeds >= 200 && !uncovered.is_empty() {
+    if seed_count >= 200 && !uncovered.is_empty() {
         println!(
             "incomplete coverage: never injected while a ticket was held: {}",
             uncovered.join(", ")

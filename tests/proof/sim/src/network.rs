@@ -12,8 +12,8 @@ pub struct Network {
     pub delay_ms: (u64, u64),
     /// The share of messages that take ten times as long.
     pub late_percent: u64,
-    /// Applies to datagrams. Stream frames are lost at a tenth of this rate, as if a connection
-    /// broke.
+    /// The share of datagrams that are lost. Messages on streams are lost at a tenth of this rate,
+    /// which models broken connections.
     pub loss_percent: u64,
     pub duplicate_percent: u64,
     /// Directed (from, to) pairs of node indices.

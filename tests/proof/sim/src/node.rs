@@ -13,7 +13,8 @@ use tierce_ticket::time::HolderTime;
 use crate::clock::Clock;
 use crate::disk::Disk;
 
-/// Outlives a crash of the agent. Only a stop, the guard or a power loss ends it.
+/// A service that runs under a ticket. It outlives a crash of the agent: only a stop, the guard or
+/// a power loss ends it.
 #[derive(Clone, Copy, Debug)]
 pub struct RunningService {
     pub term: Term,
@@ -46,7 +47,7 @@ pub(crate) struct QueuedMessage {
     pub(crate) envelope: Envelope,
 }
 
-/// The only machine of a site or an arbitrator.
+/// One simulated machine. In this simulator, each site and each arbitrator has exactly one.
 #[derive(Debug)]
 pub struct Node {
     pub name: MemberName,
@@ -64,14 +65,15 @@ pub struct Node {
     pub pending_effects: VecDeque<Effect>,
     pub(crate) deferred_sends: Vec<DeferredSend>,
     pub services: BTreeMap<TicketId, RunningService>,
-    /// The deadline D that the guard last received for each ticket, on the node's clock.
+    /// The lease deadline that the guard last received for each ticket, on the node's clock.
     pub guard_deadlines: BTreeMap<TicketId, HolderTime>,
     pub session_deadline: HolderTime,
     /// Tickets that session renewals do not extend: those under a forced revoke, and those
     /// inherited from an earlier agent.
-    pub pinned_tickets: BTreeSet<TicketId>,
+    pub unrenewed_tickets: BTreeSet<TicketId>,
     pub stop_duration: StopDuration,
-    /// A hung runner neither reports liveness nor completes stops.
+    /// Simulates a hang of the agent's service runner, which then neither reports that it is
+    /// healthy nor completes stops.
     pub is_runner_hung: bool,
     /// Messages that arrived while the node was frozen or paused.
     pub(crate) inbox: Vec<QueuedMessage>,
@@ -79,7 +81,7 @@ pub struct Node {
     pub missed_peer_changes: BTreeSet<usize>,
     pub outcomes: BTreeMap<RequestId, Outcome>,
     pub alarms: Vec<Alarm>,
-    /// The readiness that the node reports once for each new session.
+    /// Whether the site reports itself as ready to take over tickets. It reports once per session.
     pub is_ready: bool,
     pub withholds_readiness: bool,
     pub readiness_sent_for: Option<SessionId>,
@@ -105,7 +107,7 @@ impl Node {
             services: BTreeMap::new(),
             guard_deadlines: BTreeMap::new(),
             session_deadline: HolderTime::default(),
-            pinned_tickets: BTreeSet::new(),
+            unrenewed_tickets: BTreeSet::new(),
             stop_duration: StopDuration::WithinBudget,
             is_runner_hung: false,
             inbox: Vec::new(),

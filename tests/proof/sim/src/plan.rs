@@ -1,5 +1,5 @@
-//! Fault plans. A plan is generated from a seed and has fixed times, so that shrinking can remove
-//! any of its faults.
+//! Generates fault plans from a seed, and injects their faults. Each fault has a fixed time, so
+//! `shrink` can remove any fault without shifting the others.
 
 use std::collections::BTreeMap;
 
@@ -25,8 +25,8 @@ pub struct SimConfig {
     pub arbitrator_count: usize,
     /// Selects the WAN profile and a one-way latency of 20 to 100 ms, instead of 1 to 5 ms.
     pub is_wan: bool,
-    /// Clocks may drift beyond ρ and guests may be paused, so a takeover requires proof that the
-    /// old holder is down.
+    /// Clocks may drift beyond the permitted rate error ρ, and virtual machines may be paused. A
+    /// takeover then requires proof that the old holder is down.
     pub has_untrusted_clocks: bool,
 }
 
@@ -87,7 +87,7 @@ pub enum Fault {
     SetClockRate(usize, u64),
     Restart(usize),
     SetSlowStop(usize, bool),
-    Fence(usize),
+    PowerOffWithProof(usize),
     Grant {
         via: usize,
         ticket: usize,
@@ -113,7 +113,7 @@ pub enum Fault {
     Read {
         via: usize,
     },
-    ScalePromise {
+    ScalePromiseDuration {
         via: usize,
         percent: u64,
     },
@@ -125,7 +125,7 @@ pub enum Fault {
         via: usize,
         node: usize,
     },
-    Forge {
+    ForgeMessageOrEntry {
         liar: usize,
         to: usize,
     },
@@ -156,22 +156,22 @@ impl Fault {
             Self::SetClockRate(..) => "clock-rate",
             Self::Restart(_) => "restart",
             Self::SetSlowStop(..) => "slow-stop",
-            Self::Fence(_) => "fence",
+            Self::PowerOffWithProof(_) => "fence",
             Self::Grant { .. } => "grant",
             Self::Move { .. } => "move",
             Self::Revoke { .. } => "revoke",
             Self::ForcedRevoke { .. } => "forced-revoke",
             Self::CancelMove { .. } => "call-off",
             Self::Read { .. } => "read",
-            Self::ScalePromise { .. } => "retime",
+            Self::ScalePromiseDuration { .. } => "retime",
             Self::Admit { .. } => "admit",
             Self::Remove { .. } => "remove",
-            Self::Forge { .. } => "lie",
+            Self::ForgeMessageOrEntry { .. } => "lie",
         }
     }
 }
 
-/// A long run fails unless it injected each of these while a ticket was held.
+/// A run of 200 or more seeds fails unless it injected each of these kinds while a ticket was held.
 pub const REQUIRED_FAULT_KINDS: [&str; 32] = [
     "crash",
     "power-off",
@@ -207,7 +207,8 @@ pub const REQUIRED_FAULT_KINDS: [&str; 32] = [
     "remove",
 ];
 
-/// Sorted by time, in milliseconds since the cluster went into service.
+/// Pairs of injection time and fault, sorted by time. Times are in milliseconds since the tickets
+/// first ran.
 pub type FaultPlan = Vec<(u64, Fault)>;
 
 /// The plan has more than `faults` entries, because most faults are followed by a repair.
@@ -295,7 +296,7 @@ fn random_fault_sequence(
             let rate = 950_000 + rng.below(100_000);
             with_repair(Fault::SetClockRate(n, rate), Fault::SetClockRate(n, 1_000_000))
         }
-        19 if config.has_untrusted_clocks => once(Fault::Fence(site)),
+        19 if config.has_untrusted_clocks => once(Fault::PowerOffWithProof(site)),
         17 | 18 => once(Fault::Grant { via: n, ticket: ticket_index, to: site }),
         19 => once(Fault::Move { via: n, ticket: ticket_index, to: site }),
         20 => {
@@ -308,7 +309,7 @@ fn random_fault_sequence(
         21 => once(Fault::Revoke { via: n, ticket: ticket_index }),
         22 => once(Fault::ForcedRevoke { via: n, ticket: ticket_index }),
         _ if rng.chance_percent(30) => {
-            once(Fault::ScalePromise { via: n, percent: 100 + rng.below(50) })
+            once(Fault::ScalePromiseDuration { via: n, percent: 100 + rng.below(50) })
         }
         _ => once(Fault::Read { via: n }),
     }
@@ -316,11 +317,12 @@ fn random_fault_sequence(
 
 #[derive(Debug, Default)]
 pub struct FaultInjector {
-    /// The old store of each node that was wiped, corrupted, rolled back or removed. Limited to a
-    /// minority, so that the cluster keeps its quorum.
+    /// Maps each node that was wiped, corrupted, rolled back or removed to its old store ID. At
+    /// most a minority of the nodes is listed, so that the cluster keeps its quorum.
     pub lost_stores: BTreeMap<usize, StoreId>,
-    /// The time until which a requested removal may still commit. It could hit a node that has
-    /// already been readmitted under a new ID.
+    /// For each node whose removal was requested, the time until which that request may still
+    /// commit. The node counts as lost until then, because a late commit would remove it even after
+    /// its readmission.
     pub removal_deadlines: BTreeMap<usize, u64>,
     pub backups: BTreeMap<usize, Backup>,
 }
@@ -332,7 +334,9 @@ impl FaultInjector {
         match *fault {
             Fault::Crash(n) if w.nodes[n].member.is_some() && !w.nodes[n].is_paused => w.crash(n),
             Fault::PowerOff(n) => w.power_off(n),
-            Fault::Start(n) if w.nodes[n].member.is_none() && !w.nodes[n].is_paused => w.start(n),
+            Fault::Start(n) if w.nodes[n].member.is_none() && !w.nodes[n].is_paused => {
+                w.start_member(n);
+            }
             Fault::Freeze(n) if w.nodes[n].is_responsive() => w.freeze(n),
             Fault::Thaw(n) if w.nodes[n].is_frozen && !w.nodes[n].is_paused => w.thaw(n),
             Fault::PauseGuest(n) if !w.nodes[n].is_paused => w.pause_guest(n),
@@ -381,7 +385,7 @@ impl FaultInjector {
                     w.crash(node);
                 }
                 w.restore_store(node, backup);
-                w.start(node);
+                w.start_member(node);
             }
             Fault::SetClockRate(n, ppm) => w.set_clock_rate(n, ppm),
             Fault::Restart(n) => return Self::restart(w, n),
@@ -389,7 +393,7 @@ impl FaultInjector {
                 w.nodes[n].stop_duration =
                     if slow { StopDuration::OverBudget } else { StopDuration::WithinBudget };
             }
-            Fault::Fence(n) => return Self::fence(w, n),
+            Fault::PowerOffWithProof(n) => return Self::power_off_with_proof(w, n),
             Fault::Admit { via, node } if w.nodes[node].is_responsive() => {
                 return Self::try_submit(w, via, Self::admit_command(w, node));
             }
@@ -405,40 +409,40 @@ impl FaultInjector {
             }
             Fault::Grant { via, ticket: t, to } => {
                 let to = w.nodes[to].name.clone();
-                return Self::try_submit(w, via, Command::Grant { name: ticket_at(t), to });
+                return Self::try_submit(w, via, Command::Grant { name: ticket_name_at(t), to });
             }
             Fault::Move { via, ticket: t, to } => {
                 let to = w.nodes[to].name.clone();
                 return Self::try_submit(
                     w,
                     via,
-                    Command::Move { name: ticket_at(t), to, note: Note::new() },
+                    Command::Move { name: ticket_name_at(t), to, note: Note::new() },
                 );
             }
             Fault::Revoke { via, ticket: t } => {
                 return Self::try_submit(
                     w,
                     via,
-                    Command::Revoke { name: ticket_at(t), note: Note::new() },
+                    Command::Revoke { name: ticket_name_at(t), note: Note::new() },
                 );
             }
             Fault::ForcedRevoke { via, ticket: t } => {
                 return Self::try_submit(
                     w,
                     via,
-                    Command::ForcedRevoke { name: ticket_at(t), note: Note::new() },
+                    Command::ForcedRevoke { name: ticket_name_at(t), note: Note::new() },
                 );
             }
             Fault::CancelMove { via, ticket: t } => {
                 return Self::try_submit(
                     w,
                     via,
-                    Command::CancelMove { name: ticket_at(t), note: Note::new() },
+                    Command::CancelMove { name: ticket_name_at(t), note: Note::new() },
                 );
             }
-            Fault::Forge { liar: node, to } => return w.inject_forgery(node, to),
+            Fault::ForgeMessageOrEntry { liar: node, to } => return w.inject_forgery(node, to),
             Fault::Read { via } => return Self::try_submit(w, via, Command::Read),
-            Fault::ScalePromise { via, percent } => {
+            Fault::ScalePromiseDuration { via, percent } => {
                 let timing = config.timing();
                 let promise = timing.promise * percent as u32 / 100;
                 return Self::try_submit(w, via, Command::SetTiming(Timing { promise, ..timing }));
@@ -448,9 +452,10 @@ impl FaultInjector {
         true
     }
 
-    /// Removes readmitted nodes from `lost_stores`. The admission must be committed, since a
-    /// majority may exclude the node until then, and no log may hold a pending removal. Does
-    /// nothing while an intact member is down, because its log cannot be inspected.
+    /// Removes readmitted nodes from `lost_stores`. Every active member must list the node as a
+    /// voter in both its committed and its newest configuration. Otherwise the admission could
+    /// still be overwritten, or a removal is pending. Does nothing while a member with an intact
+    /// store is down, because its log cannot be inspected.
     pub fn prune_recovered_nodes(&mut self, w: &World) {
         let is_up_or_lost =
             |n: &usize| w.nodes[*n].member.is_some() || self.lost_stores.contains_key(n);
@@ -489,10 +494,10 @@ impl FaultInjector {
     /// A rollback is reliably detected only if all other members are reachable (R5c).
     fn may_restore_backup(&self, w: &World, n: usize) -> bool {
         let others = || (0..w.nodes.len()).filter(|i| *i != n);
-        let asked = |i: usize| w.nodes[i].is_responsive() && w.network.is_connected(i, n);
+        let is_reachable = |i: usize| w.nodes[i].is_responsive() && w.network.is_connected(i, n);
         self.may_lose_store(w, n)
             && w.nodes[n].is_responsive()
-            && others().all(|i| asked(i) && w.network.is_connected(n, i))
+            && others().all(|i| is_reachable(i) && w.network.is_connected(n, i))
     }
 
     pub fn restart_with_empty_store(&mut self, w: &mut World, n: usize) {
@@ -500,7 +505,7 @@ impl FaultInjector {
             w.crash(n);
         }
         w.wipe_store(n);
-        w.start(n);
+        w.start_member(n);
     }
 
     /// Replaces a running process without a pause, as an upgrade does.
@@ -508,20 +513,20 @@ impl FaultInjector {
         let running = w.nodes[n].is_responsive();
         if running {
             w.crash(n);
-            w.start(n);
+            w.start_member(n);
         }
         running
     }
 
     /// A fence device cuts the power of a site and proves it to the others.
-    fn fence(w: &mut World, n: usize) -> bool {
+    fn power_off_with_proof(w: &mut World, n: usize) -> bool {
         let session = w.nodes.iter().find_map(|x| {
-            let d = x.member.as_ref()?.registry()?;
-            d.newest_open_session(&w.nodes[n].name)
+            let registry = x.member.as_ref()?.registry()?;
+            registry.newest_open_session(&w.nodes[n].name)
         });
         let Some(session) = session else { return false };
         w.power_off(n);
-        // One member is enough: it forwards the proof to the others.
+        // Giving the proof to one member is enough, because that member forwards it to the others.
         if let Some(i) = (0..w.nodes.len()).find(|i| *i != n && w.nodes[*i].is_responsive()) {
             w.step(i, Input::PowerOffConfirmed(session));
         }
@@ -543,6 +548,6 @@ impl FaultInjector {
     }
 }
 
-fn ticket_at(index: usize) -> TicketName {
+fn ticket_name_at(index: usize) -> TicketName {
     ticket_name(TICKET_NAMES[index])
 }

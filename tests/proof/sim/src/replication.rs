@@ -1,8 +1,9 @@
-//! Checks the data rules D1 to D8 under random faults.
+//! Checks the replication rules D1 to D8 of docs/protocol.md under random faults.
 //!
-//! The model checker reduces the ledger to one variable. Here real members carry the operations, so
-//! leaders change, commands get lost, and agents lose their state. Each site has an in-memory
-//! store, driven by the real `CopyManager`. A client writes to every store that accepts writes.
+//! The model checker checks these rules with a simplified ledger. Here real members commit the
+//! operations, so leaders change, commands get lost, and agents lose their state. Each site has an
+//! in-memory data store, driven by the real `CopyManager`. A client writes to every store that
+//! accepts writes.
 //!
 //! Asserted after every step:
 //! - WRITER: a primary has every acknowledged write that no promotion has discarded;
@@ -35,13 +36,13 @@ const IDLE_POLL_PERCENT: u64 = 10;
 pub struct ReplicationStats {
     /// Excludes the initial promotion.
     pub promotions: u64,
-    /// Acknowledged writes that were lost within the limit.
+    /// Acknowledged writes that promotions discarded, as permitted by `max-loss`.
     pub lost_writes: u64,
     /// Copies that had diverged, and were seeded again.
     pub rejoins: u64,
 }
 
-/// A store, and the part of the agent that drives it.
+/// One site's simulated database, and the state of the agent that manages it.
 #[derive(Debug, Default)]
 struct SiteStore {
     /// The timeline of each write. A timeline has one writer, so offset and timeline identify a
@@ -71,7 +72,8 @@ struct ReplicationSim {
     world: World,
     sites: Vec<SiteStore>,
     max_loss: u64,
-    /// Truncated when a promotion discards writes.
+    /// The writes acknowledged to the client, in the format of `SiteStore::log`. Truncated when a
+    /// promotion discards writes.
     acked_writes: Vec<u32>,
     stats: ReplicationStats,
 }
@@ -205,7 +207,8 @@ impl ReplicationSim {
         (0..ms / STEP_INTERVAL_MS).for_each(|_| self.step());
     }
 
-    /// Panics after 30 s of virtual time. Recovery must not need an operator to accept a loss.
+    /// Panics if no write is acknowledged within 30 s of virtual time. The cluster must recover by
+    /// itself, because no simulated operator accepts a data loss.
     fn run_until_write_acked(&mut self) {
         for _ in 0..1_500 {
             let before = self.acked_writes.len();
@@ -216,7 +219,7 @@ impl ReplicationSim {
         }
         panic!(
             "nobody acknowledges writes: {:?}\n{}",
-            self.ticket_data(0),
+            self.replication_state(0),
             log_tail(&self.world.log)
         );
     }
@@ -224,7 +227,8 @@ impl ReplicationSim {
     fn step(&mut self) {
         self.world.run_for(STEP_INTERVAL_MS);
         for i in 0..self.sites.len() {
-            // The runner or the guard demotes a store that has lost its term.
+            // Demote a primary, and abort a promotion, once the site no longer runs the ticket
+            // under that term. In production, the agent or the guard does this.
             let term = self.world.nodes[i].services.get(&TICKET).map(|running| running.term);
             let site = &mut self.sites[i];
             site.primary_term.take_if(|store_term| Some(*store_term) != term);
@@ -239,8 +243,6 @@ impl ReplicationSim {
             }
         }
     }
-
-    // ----- the stores ------------------------------------------------------------------------
 
     /// Streaming needs both stores up, a link in both directions, and a standby that has not
     /// diverged.
@@ -304,13 +306,11 @@ impl ReplicationSim {
         }
     }
 
-    // ----- the agents ------------------------------------------------------------------------
-
     fn registry(&self, i: usize) -> Option<&Registry> {
         self.world.nodes[i].member.as_ref().and_then(Member::registry)
     }
 
-    fn ticket_data(&self, i: usize) -> Option<&ReplicationState> {
+    fn replication_state(&self, i: usize) -> Option<&ReplicationState> {
         self.registry(i)?.ticket(TICKET)?.data.as_deref()
     }
 
@@ -337,8 +337,9 @@ impl ReplicationSim {
         Some(())
     }
 
-    /// Cancels a move whose successor does not catch up. Moves the ticket back to the last primary
-    /// if the holder has not promoted its copy. Acts in 1 % of the calls, in place of a timeout.
+    /// Cancels a move that is waiting for the successor to catch up. Otherwise, moves the ticket
+    /// back to the last primary if the holder has not promoted its copy. Only 1 % of the calls act,
+    /// which simulates waiting for a timeout.
     fn resolve_stalled_move(&mut self, i: usize) -> Option<()> {
         self.world.rng.chance_percent(1).then_some(())?;
         let (t, local_site) = (self.registry(i)?.ticket(TICKET)?, &self.world.nodes[i].name);
@@ -384,7 +385,7 @@ impl ReplicationSim {
             },
             other_copies: &others,
             live_copies: &alive,
-            data: self.ticket_data(i)?,
+            data: self.replication_state(i)?,
             observation: &observation,
             ceiling_headroom: 50,
             floor: 0,
@@ -436,7 +437,8 @@ impl ReplicationSim {
         self.stats.promotions += 1;
     }
 
-    /// Also removes the writes that each newly promoted copy lacks from `acked_writes`.
+    /// Checks each new promotion against `max_loss` and the bound in the ledger (LOSS). Then
+    /// removes the lost writes from `acked_writes`.
     fn assert_promotion_loss_bounded(&mut self) {
         while let Some((Fork { copy: site, from, .. }, loss)) =
             self.world.history.unchecked_promotions.pop_front()

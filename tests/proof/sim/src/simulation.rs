@@ -22,8 +22,8 @@ use crate::{MS, World};
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FaultCount {
     pub injected: u64,
-    /// The injections at which some site was running a service.
-    pub while_held: u64,
+    /// How many of the injections happened while some site was running a service.
+    pub while_ticket_held: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -109,7 +109,7 @@ fn run_with_capture(
                 let injected = w.forged_entries.len() as u64;
                 stats
                     .faults_by_kind
-                    .insert("forged-entry", FaultCount { injected, while_held: injected });
+                    .insert("forged-entry", FaultCount { injected, while_ticket_held: injected });
             }
             Ok(stats)
         }
@@ -137,7 +137,7 @@ fn simulate(w: &mut World, config: &SimConfig, plan: &FaultPlan, stats: &mut Run
         if injector.inject(w, config, fault) {
             let count = stats.faults_by_kind.entry(fault.kind_name()).or_default();
             count.injected += 1;
-            count.while_held += u64::from(is_held);
+            count.while_ticket_held += u64::from(is_held);
         }
     }
     repair_and_assert_recovery(w, config, &mut injector);
@@ -198,7 +198,7 @@ fn repair_and_assert_recovery(w: &mut World, config: &SimConfig, injector: &mut 
             w.thaw(i);
         }
         if w.nodes[i].member.is_none() && !w.nodes[i].disk.is_corrupt {
-            w.start(i);
+            w.start_member(i);
         }
     }
     w.heal_network();
@@ -220,8 +220,8 @@ fn registry(n: &crate::node::Node) -> &Registry {
     n.member.as_ref().and_then(Member::registry).expect("every member has a registry again")
 }
 
-/// Follows the advice that the clock audit gives to the operator. The peers confirm a restarted
-/// agent within T.
+/// A site that distrusts its clock needs a restart by the operator. Afterwards this waits two
+/// promise durations, because the peers may take one to confirm the restarted site's store (R5c).
 fn restart_sites_with_clock_alarm(w: &mut World, promise_ms: u64) {
     let distrusted = |n: &crate::node::Node| {
         let m = n.member.as_ref().filter(|m| *m.participation() == Participation::Active);
@@ -230,7 +230,7 @@ fn restart_sites_with_clock_alarm(w: &mut World, promise_ms: u64) {
     let sites: Vec<usize> = (0..w.nodes.len()).filter(|i| distrusted(&w.nodes[*i])).collect();
     for i in &sites {
         w.crash(*i);
-        w.start(*i);
+        w.start_member(*i);
     }
     if !sites.is_empty() {
         w.run_for(2 * promise_ms);
@@ -243,8 +243,8 @@ fn readmit_lost_members(w: &mut World, injector: &mut FaultInjector, promise_ms:
         restart_sites_with_clock_alarm(w, promise_ms);
         injector.prune_recovered_nodes(w);
         let is_inactive = |i: &usize| {
-            let standing = w.nodes[*i].member.as_ref().map(Member::participation);
-            !matches!(standing, Some(Participation::Active))
+            let participation = w.nodes[*i].member.as_ref().map(Member::participation);
+            !matches!(participation, Some(Participation::Active))
         };
         let Some(i) =
             (0..w.nodes.len()).find(|i| injector.lost_stores.contains_key(i) || is_inactive(i))
@@ -260,7 +260,7 @@ fn readmit_lost_members(w: &mut World, injector: &mut FaultInjector, promise_ms:
         let _ = w.execute(leader, FaultInjector::admit_command(w, i));
         w.run_for(2 * promise_ms);
     }
-    // The clock audit needs some time to detect the error that a pause has caused.
+    // A site needs some time to notice that its clock lost time during a pause.
     w.run_for(promise_ms);
     restart_sites_with_clock_alarm(w, promise_ms);
     let all_active = w.run_until(15 * promise_ms, World::all_members_active);
@@ -294,7 +294,8 @@ fn regrant_and_await_tickets(w: &mut World, config: &SimConfig, promise_ms: u64)
     }
 }
 
-/// If the ticket awaits proof of a power-off, power-cycles its last holder and confirms that.
+/// If the ticket cannot be granted without proof of a power-off, power-cycles its last holder and
+/// submits that proof.
 fn fence_old_holder_if_needed(w: &mut World, id: TicketId, promise_ms: u64) {
     let unfenced_holder = |w: &World| {
         let ticket = registry(&w.nodes[0]).ticket(id)?;
@@ -307,7 +308,7 @@ fn fence_old_holder_if_needed(w: &mut World, id: TicketId, promise_ms: u64) {
     if let Some(site) = unfenced_holder(w) {
         let i = w.node_index(site.as_str());
         w.power_off(i);
-        w.start(i);
+        w.start_member(i);
         assert!(
             w.run_until(15 * promise_ms, World::all_members_active),
             "a restarted site comes back"

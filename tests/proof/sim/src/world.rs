@@ -16,7 +16,7 @@ use tierce_ticket::member::{Alarm, Effect, Input, Member, Participation};
 use tierce_ticket::message::{Envelope, Lane, Message, Readiness};
 use tierce_ticket::mutants::{Bug, is_active};
 use tierce_ticket::registry::{RegistryEvent, ReleaseCondition};
-use tierce_ticket::replay::{RecordedEvent, RecordedEventKind as ReplayKind, fingerprint};
+use tierce_ticket::replay::{RecordedEvent, RecordedEventKind, fingerprint};
 use tierce_ticket::time::{ClockReadings, HolderTime, VoterTime};
 use tierce_ticket::timing::{Profile, Timing};
 
@@ -99,17 +99,21 @@ pub struct World {
     pub recorded_events: Option<Vec<RecordedEvent>>,
     pub logging: bool,
     pub log: String,
-    /// Disables the HIST check and permits forgery alarms, for tests with a malicious leader.
+    /// If true, members may apply different entries (no HIST check) and raise forgery alarms
+    /// without failing the test.
     pub has_malicious_leader: bool,
     pub(crate) forged_entries: Vec<(LogIndex, Vec<Op>)>,
     /// Tickets that the guard never kills, as under the loss policy `freeze`.
     pub unguarded_tickets: BTreeSet<TicketId>,
-    /// Tickets exempt from the EXCL check, because an operator's command has accepted the risk.
+    /// Tickets that may run at two sites at once without failing the EXCL check, because an
+    /// operator's command has accepted that risk.
     pub overlap_allowed: BTreeSet<TicketId>,
     pub member_steps: u64,
     event_queue: BinaryHeap<ScheduledEvent>,
     last_event_seq: u64,
-    /// Incremented on each start and heal. Queued frames of an older generation may be dropped.
+    /// Incremented whenever a member starts or the network heals, to model new connections. A
+    /// message of an older generation that waits at a frozen or paused node is dropped half of the
+    /// time.
     pub(crate) link_generation: u64,
     pub(crate) next_request_id: u64,
     /// The highest term seen, by node index, incarnation and ticket.
@@ -120,8 +124,8 @@ pub struct World {
 }
 
 impl World {
-    /// Starts all nodes on a low-latency network, with logging enabled and clocks that drift within
-    /// ρ.
+    /// Starts all nodes on a low-latency network, with logging enabled. Their clocks drift within
+    /// the permitted rate error ρ.
     pub fn new(seed: u64, sites: usize, arbitrators: usize) -> Self {
         let network = Network::healthy((1, 3));
         let mut world =
@@ -184,7 +188,7 @@ impl World {
 
     pub fn start_all(&mut self) {
         for i in 0..self.nodes.len() {
-            self.start(i);
+            self.start_member(i);
         }
     }
 
@@ -211,8 +215,6 @@ impl World {
         let _ = writeln!(self.log, "{:>10.3} {line}", self.now as f64 / 1e9);
     }
 
-    // ----- steps -------------------------------------------------------------------------
-
     /// Feeds one input to the member on node `i`, executes its effects and checks the invariants.
     /// Does nothing if the member is down.
     pub fn step(&mut self, i: usize, input: Input) {
@@ -231,7 +233,7 @@ impl World {
             m.ledger().and_then(Ledger::next_tick_at),
             m.holder().and_then(Holder::next_tick_at),
         );
-        let event = self.recorded_events.as_ref().map(|_| ReplayKind::Input(input.clone()));
+        let event = self.recorded_events.as_ref().map(|_| RecordedEventKind::Input(input.clone()));
         m.step(clock, input);
         self.record_replay_event(i, clock, event);
         let Some(m) = &self.nodes[i].member else { return };
@@ -239,12 +241,14 @@ impl World {
         self.process_member_output(i);
     }
 
-    /// Fingerprinting drains the member's effects, so they are moved to `pending_effects`.
+    /// Does nothing unless recording is on. The event includes a fingerprint of the member's
+    /// effects. Computing it drains them from the member, so they are kept in `pending_effects` for
+    /// execution.
     pub(crate) fn record_replay_event(
         &mut self,
         i: usize,
         now: ClockReadings,
-        kind: Option<ReplayKind>,
+        kind: Option<RecordedEventKind>,
     ) {
         let (Some(events), Some(kind)) = (&mut self.recorded_events, kind) else { return };
         let n = &mut self.nodes[i];
@@ -352,12 +356,12 @@ impl World {
                     _ => self.send_message(i, to, lane, &envelope),
                 }
             }
-            Effect::HolderCommand(order) => {
+            Effect::HolderCommand(command) => {
                 let n = &self.nodes[i];
                 if let Some(registry) = n.member.as_ref().and_then(Member::registry) {
-                    assert_run_matches_grant(n.name.as_str(), &order, registry);
+                    assert_run_matches_grant(n.name.as_str(), &command, registry);
                 }
-                self.execute_runner_command(i, incarnation, &order);
+                self.execute_holder_command(i, incarnation, &command);
             }
             Effect::CommandFinished { request, outcome } => {
                 sim_log!(self, "{:<6} outcome {} {outcome:?}", self.nodes[i].name, request.0);
@@ -417,7 +421,7 @@ impl World {
         let n = &mut self.nodes[i];
         let fails = n.disk.health == DiskHealth::Failing;
         if fails && !is_active(Bug::WriteErrorIgnored) {
-            return self.crash(i); // R6
+            return self.crash(i); // a failed write terminates the member (R6)
         }
         n.disk.queue_write(id, if fails { Vec::new() } else { records }, is_checkpoint && !fails);
         let completes_at = n.disk.busy_until.max(now) + latency_ns;
@@ -448,8 +452,6 @@ impl World {
             self.schedule(self.now + after, event);
         }
     }
-
-    // ----- time --------------------------------------------------------------------------
 
     /// If no event is due by `until`, advances the time to `until` and returns `false`.
     pub fn run_next_event(&mut self, until: u64) -> bool {

@@ -1,6 +1,5 @@
 //! Arbitrary input from an authenticated member must not crash the other members.
 
-use tierce_ticket::registry::Ticket;
 use tierce_sim::{World, log_tail, member_name, ticket_name};
 use tierce_tests::fuzz;
 use tierce_tests::memory::{CountingAllocator, measure_peak_heap};
@@ -14,6 +13,7 @@ use tierce_ticket::ids::{RaftTerm, SessionId, Term, TicketId};
 use tierce_ticket::ledger::LedgerMessage;
 use tierce_ticket::member::{Effect, Input, Member};
 use tierce_ticket::message::{Envelope, Message};
+use tierce_ticket::registry::Ticket;
 use tierce_ticket::registry::{Registry, RegistryEvent};
 use tierce_ticket::replay::RecordedEventKind;
 use tierce_ticket::signature::{SignedStatement, SimulatedScheme, Statement};
@@ -23,9 +23,9 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const WEB: TicketId = TicketId(1);
 
-/// Covers a move, a crash and a restart, to get many kinds of messages to mutate.
+/// Records the messages of a move, a crash and a restart, to get many kinds of messages to mutate.
 fn record_message_corpus(seed: u64) -> Vec<Envelope> {
-    let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Auto);
     w.recorded_events = Some(Vec::new());
     w.execute_ok(
         0,
@@ -33,7 +33,7 @@ fn record_message_corpus(seed: u64) -> Vec<Envelope> {
     );
     w.crash(1);
     w.run_for(6_000);
-    w.start(1);
+    w.start_member(1);
     w.run_for(3_000);
     let events = w.recorded_events.take().unwrap_or_default();
     let received = events.into_iter().filter_map(|e| match e.kind {
@@ -48,7 +48,7 @@ fn mutated_messages_do_not_crash_honest_members() {
     let corpus = record_message_corpus(63);
     assert!(corpus.len() > 500, "{}", corpus.len());
     for seed in 0..40 {
-        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Auto);
+        let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Auto);
         (w.logging, w.has_malicious_leader) = (false, true);
         let liar = 1 + (seed % 2) as usize;
         let identity = w.nodes[liar].member.as_ref().and_then(Member::identity).unwrap();
@@ -90,7 +90,7 @@ fn any_messages_in_any_order_cost_a_member_bounded_memory() {
         })
         .collect();
     bolero::check!().for_each(|script: &[u8]| {
-        let mut w = World::with_ticket(63, 2, 1, FailoverMode::Auto);
+        let mut w = World::with_running_ticket(63, 2, 1, FailoverMode::Auto);
         let mut members: Vec<Member> = w.nodes.iter_mut().filter_map(|n| n.member.take()).collect();
         for chunk in script.chunks(16) {
             let Ok(mut decoded) = tierce_wire::decode(&fuzz::mutate_sample(&samples, &chunk[1..]))
@@ -119,7 +119,7 @@ fn any_messages_in_any_order_cost_a_member_bounded_memory() {
 /// although its promise has not expired.
 fn assert_holder_survives_early_vote(arbitrators: usize) {
     let led_by_b = |seed| {
-        let w = World::with_ticket(seed, 2, arbitrators, FailoverMode::Auto);
+        let w = World::with_running_ticket(seed, 2, arbitrators, FailoverMode::Auto);
         (w.leader() == Some(1)).then_some(w)
     };
     let mut w = (0..100).find_map(led_by_b).expect("site b leads with some seed");
@@ -185,7 +185,7 @@ fn mutated_operations_do_not_crash_registry() {
             },
         ])
         .collect();
-    let w = World::with_ticket(64, 2, 1, FailoverMode::Auto);
+    let w = World::with_running_ticket(64, 2, 1, FailoverMode::Auto);
     let initial = w.nodes[0].member.as_ref().and_then(Member::registry).unwrap().clone();
     let scheme = SimulatedScheme(w.nodes[0].disk.store_id);
     for seed in 0..300 {
@@ -200,7 +200,8 @@ fn mutated_operations_do_not_crash_registry() {
                 let mut bytes = postcard::to_allocvec(op).unwrap();
                 for _ in 0..rng.below(3) {
                     let offset = rng.below(bytes.len() as u64) as usize;
-                    // Small values are likely to be IDs that exist.
+                    // Write a small value, because it is more likely to decode as an ID that
+                    // exists.
                     bytes[offset] = rng.below(12) as u8;
                 }
                 ops.extend(postcard::from_bytes::<Op>(&bytes));

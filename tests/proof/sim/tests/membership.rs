@@ -16,7 +16,7 @@ const WEB: TicketId = TicketId(1);
 
 #[test]
 fn wiped_voter_is_inactive_until_readmitted_with_new_id() {
-    let mut w = World::with_ticket(17, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(17, 2, 1, FailoverMode::Auto);
     let old = w.nodes[0]
         .member
         .as_ref()
@@ -24,7 +24,7 @@ fn wiped_voter_is_inactive_until_readmitted_with_new_id() {
         .and_then(|l| l.configuration().0.member_id(&member_name("y")));
     w.crash(2);
     w.wipe_store(2);
-    w.start(2);
+    w.start_member(2);
     w.run_for(5_000);
     assert!(
         w.nodes[2].alarms.iter().any(|a| matches!(a, Alarm::NotAdmitted { .. })),
@@ -59,13 +59,13 @@ fn wiped_voter_is_inactive_until_readmitted_with_new_id() {
 }
 
 fn knows_it_was_removed(w: &World, i: usize) -> bool {
-    let standing = w.nodes[i].member.as_ref().map(|m| m.participation().clone());
-    standing == Some(Participation::OutOfService(Alarm::Removed))
+    let participation = w.nodes[i].member.as_ref().map(|m| m.participation().clone());
+    participation == Some(Participation::OutOfService(Alarm::Removed))
 }
 
 #[test]
 fn isolated_member_learns_of_removal_after_heal() {
-    let mut w = World::with_ticket(22, 3, 2, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(22, 3, 2, FailoverMode::Auto);
     w.run_for(2_000);
     w.isolate(4);
     w.execute_ok(0, Command::Remove { name: member_name("z") });
@@ -76,11 +76,12 @@ fn isolated_member_learns_of_removal_after_heal() {
     assert!(knows_it_was_removed(&w, 4), "{}", log_tail(&w.log));
 }
 
-/// The leader stops replicating to the removed member, which must notice the silence and ask.
+/// The leader stops replicating to the removed member. That member must notice the silence and send
+/// a hello, whose reply tells it of the removal.
 #[test]
 fn connected_member_learns_of_removal() {
     for seed in 0..20 {
-        let mut w = World::with_ticket(seed, 3, 2, FailoverMode::Auto);
+        let mut w = World::with_running_ticket(seed, 3, 2, FailoverMode::Auto);
         w.run_for(2_000);
         w.execute_ok(0, Command::Remove { name: member_name("z") });
         w.run_for(2_000);
@@ -90,7 +91,7 @@ fn connected_member_learns_of_removal() {
 
 #[test]
 fn wiped_voter_catches_up_from_multipart_snapshot() {
-    let mut w = World::with_ticket(19, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(19, 2, 1, FailoverMode::Auto);
     for t in 0..18 {
         let owner = ticket_name(&format!("t{t}"));
         w.execute_ok(
@@ -115,9 +116,10 @@ fn wiped_voter_catches_up_from_multipart_snapshot() {
     );
     w.crash(2);
     w.wipe_store(2);
-    w.start(2);
+    w.start_member(2);
     w.run_for(1_000);
-    // Drop frames as a broken connection would, so that the transfer has to restart.
+    // Drop the messages to the arbitrator as a broken connection would, so that the snapshot
+    // transfer has to restart.
     w.network.blocked_links.insert((0, 2));
     w.network.blocked_links.insert((1, 2));
     let admit = Command::Admit {
@@ -146,10 +148,11 @@ fn wiped_voter_catches_up_from_multipart_snapshot() {
     );
 }
 
-/// Restores a 2 s old backup of the arbitrator's store, taken during the same opening. `rebooted`
-/// selects a power cycle instead of a process restart.
+/// Restores a 2 s old backup of the arbitrator's store. The store was not reopened in between, so
+/// only its record count reveals the rollback. `rebooted` selects a power cycle instead of a
+/// process restart.
 fn cluster_with_rolled_back_voter(rebooted: bool) -> World {
-    let mut w = World::with_ticket(18, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(18, 2, 1, FailoverMode::Auto);
     w.run_for(100);
     let backup = w.backup_store(2);
     assert!(w.run_until(1_000, |w| w.leader() == Some(0)));
@@ -165,7 +168,7 @@ fn cluster_with_rolled_back_voter(rebooted: bool) -> World {
         w.crash(2);
     }
     w.restore_store(2, backup);
-    w.start(2);
+    w.start_member(2);
     w.run_for(3_000);
     w
 }
@@ -173,10 +176,13 @@ fn cluster_with_rolled_back_voter(rebooted: bool) -> World {
 #[test]
 fn rolled_back_voter_is_excluded_after_reboot() {
     let w = cluster_with_rolled_back_voter(true);
-    let is_rollback_alarm = |a: &Alarm| matches!(a, Alarm::StoreRolledBack { local_age: own, observed_age: seen, .. } if own.record_count < seen.record_count);
+    let is_rollback_alarm = |a: &Alarm| {
+        matches!(a, Alarm::StoreRolledBack { local_counters: own, observed_counters: seen, .. }
+            if own.record_count < seen.record_count)
+    };
     assert!(w.nodes[2].alarms.iter().any(is_rollback_alarm), "{}", log_tail(&w.log));
-    let standing = w.nodes[2].member.as_ref().map(|m| m.participation().clone());
-    assert!(matches!(standing, Some(Participation::OutOfService(_))));
+    let participation = w.nodes[2].member.as_ref().map(|m| m.participation().clone());
+    assert!(matches!(participation, Some(Participation::OutOfService(_))));
 }
 
 #[test]
@@ -187,14 +193,14 @@ fn rolled_back_voter_refuses_to_start_without_reboot() {
 
 #[test]
 fn delayed_hello_does_not_exclude_restarted_member() {
-    let mut w = World::with_ticket(18, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(18, 2, 1, FailoverMode::Auto);
     w.run_for(500);
     w.crash(2);
-    w.start(2);
+    w.start_member(2);
     w.freeze(1); // site b receives this start's hello only after the next start
     w.run_for(50);
     w.crash(2);
-    w.start(2);
+    w.start_member(2);
     w.run_for(100);
     w.thaw(1);
     w.heal_network();
@@ -207,7 +213,7 @@ fn restart_arbitrator_and_intercept(
     predicate: fn(&Message) -> bool,
 ) -> Vec<Envelope> {
     w.crash(2);
-    w.start(2);
+    w.start_member(2);
     let mut intercepted = Vec::new();
     let until = w.now + 20 * MS;
     while w.run_next_event(until) {
@@ -226,7 +232,7 @@ fn deliver_to_site_b(w: &mut World, envelopes: Vec<Envelope>) {
 /// Restarts the arbitrator twice. Site b receives the delayed messages of the first start, then the
 /// arbitrator's store grows, and then site b receives those of the second start.
 fn assert_delayed_hellos_are_harmless(first: fn(&Message) -> bool, second: fn(&Message) -> bool) {
-    let mut w = World::with_ticket(18, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(18, 2, 1, FailoverMode::Auto);
     w.run_for(500);
     let old = restart_arbitrator_and_intercept(&mut w, first);
     let new = restart_arbitrator_and_intercept(&mut w, second);
@@ -252,26 +258,23 @@ fn stale_hello_does_not_replace_newer_hello() {
 }
 
 #[test]
-fn messages_before_hello_do_not_count_for_previous_opening() {
+fn messages_that_overtake_hello_after_restart_cause_no_exclusion() {
     assert_delayed_hellos_are_harmless(is_hello, is_hello);
 }
 
-/// Without the hello, the receiver could not detect a later rollback of the sender's store.
+/// After a peer reopens its store, its messages must be ignored until its new hello arrives.
+/// Without that hello, the receiver could not detect a later rollback of the store (R5b).
 #[test]
-fn messages_before_hello_of_their_opening_are_ignored() {
-    let mut w = World::with_ticket(18, 2, 1, FailoverMode::Auto);
+fn messages_from_reopened_store_are_ignored_until_its_hello() {
+    let mut w = World::with_running_ticket(18, 2, 1, FailoverMode::Auto);
     w.run_for(500);
     let (cluster, from) = w.nodes[0].member.as_ref().and_then(Member::identity).expect("a voter");
-    let current_age = w.nodes[0].disk.store_age;
-    let mut count_responses = |opened: u64| {
+    let current_age = w.nodes[0].disk.store_counters;
+    let mut count_responses = |open_count: u64| {
         let message =
             Message::Renew(RenewRequest { session: SessionId(1), seq: RenewalSeq(1_000) });
-        let envelope = Envelope {
-            cluster,
-            from,
-            age: StoreAge { open_count: opened, ..current_age },
-            message,
-        };
+        let envelope =
+            Envelope { cluster, from, age: StoreAge { open_count, ..current_age }, message };
         w.intercept_messages((2, 0), |_| true);
         w.step(2, Input::Received { from: member_name("a"), envelope });
         w.intercept_messages((2, 0), |m| matches!(m, Message::RenewResponse(_))).len()
@@ -287,28 +290,28 @@ fn messages_before_hello_of_their_opening_are_ignored() {
 
 #[test]
 fn rebooted_voter_waits_for_all_peers_or_promise_expiry() {
-    let mut w = World::with_ticket(18, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(18, 2, 1, FailoverMode::Auto);
     w.run_for(2_000);
     let is_active = |w: &World| {
         w.nodes[2].member.as_ref().is_some_and(|m| *m.participation() == Participation::Active)
     };
     w.power_off(2);
-    w.start(2);
+    w.start_member(2);
     assert!(w.run_until(100, is_active), "both others confirm it at once\n{}", log_tail(&w.log));
     w.crash(1);
     w.power_off(2);
-    w.start(2);
+    w.start_member(2);
     assert!(!w.run_until(900, is_active), "the absent peer might know of a rollback");
     assert!(w.run_until(300, is_active), "the wait must end after T\n{}", log_tail(&w.log));
     w.crash(2);
-    w.start(2);
+    w.start_member(2);
     assert!(w.run_until(100, is_active), "a restart without a reboot needs no wait");
 }
 
 #[test]
 fn leader_can_be_removed_via_any_member() {
     for variant in [0, 1] {
-        let mut w = World::with_ticket(71 + variant as u64, 3, 1, FailoverMode::Auto);
+        let mut w = World::with_running_ticket(71 + variant as u64, 3, 1, FailoverMode::Auto);
         let leader = w.leader().expect("a leader exists");
         let via = if variant == 0 { leader } else { (leader + 1) % 3 };
         let removed = w.nodes[leader].name.clone();

@@ -65,14 +65,12 @@ fn move_web_command(w: &World, i: usize) -> Command {
 
 fn reboot(w: &mut World, i: usize) {
     w.power_off(i);
-    w.start(i);
+    w.start_member(i);
 }
-
-// ----- two sites -----------------------------------------------------------------------------
 
 /// Site a holds web and db, both with loss policy freeze.
 fn cluster_with_freeze_policy(seed: u64, arbitrators: usize) -> World {
-    let mut w = World::with_ticket(seed, 2, arbitrators, FailoverMode::Manual);
+    let mut w = World::with_running_ticket(seed, 2, arbitrators, FailoverMode::Manual);
     w.unguarded_tickets.extend([WEB, DB]);
     for t in ["web", "db"] {
         let policy = Policy { on_loss: LossPolicy::Freeze, ..test_policy(FailoverMode::Manual) };
@@ -134,7 +132,7 @@ fn pair_keeps_services_through_partitions_and_peer_loss() {
         w.nodes[0].is_runner_hung = false;
         w.power_off(1);
         run_for_random_ms(&mut w, 0..5_000);
-        w.start(1);
+        w.start_member(1);
         w.run_for(3_000);
         assert!(!w.log.contains("Stop {"), "{}", log_tail(&w.log));
         assert_pair_recovers(&mut w);
@@ -172,7 +170,7 @@ fn returning_holder_does_not_start_after_forced_grant() {
         reboot(&mut w, 1);
         wait_until_running_at(&mut w, WEB, &[1], 3_000);
         w.isolate(0);
-        w.start(0);
+        w.start_member(0);
         run_for_random_ms(&mut w, 0..3_000);
         w.heal_network();
         assert_pair_recovers(&mut w);
@@ -202,8 +200,8 @@ fn isolated_rebooted_holder_waits_for_peer_or_forced_grant() {
 
 #[test]
 fn local_revoke_then_forced_grant_causes_no_overlap() {
-    // With seed 56, site a renews after it learns of the new leader, but before it has the leader's
-    // log.
+    // Seed 56 is added because it hits a race: site a renews its lease after it learns of the new
+    // leader, but before it has that leader's log.
     for seed in seeds(20).chain([56]) {
         let mut w = partitioned_pair(seed);
         let revoke = |t| Command::LocalRevoke { name: ticket_name(t) };
@@ -275,7 +273,7 @@ fn wiped_site_is_readmitted_after_forced_grant() {
     let mut w = cluster_with_freeze_policy(1, 0);
     w.power_off(0);
     w.wipe_store(0);
-    w.start(0);
+    w.start_member(0);
     w.run_for(3_000);
     w.execute_ok(1, force_grant_command("web"));
     let (store, addresses) = (StoreId::default(), vec!["a:1".to_owned()]);
@@ -303,14 +301,13 @@ fn frozen_ticket_with_arbitrator_needs_power_off_proof_to_move() {
 
 #[test]
 fn single_member_cluster_survives_reboot() {
-    let mut w = World::with_ticket(3, 1, 0, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(3, 1, 0, FailoverMode::Auto);
     reboot(&mut w, 0);
     wait_until_running_at(&mut w, WEB, &[0], 3_000);
 }
 
-// ----- disasters -----------------------------------------------------------------------------
-
-/// Stands in for `link/crl_exchange.rs`: the signed list passes between members that can connect.
+/// Spreads the certificate revocation list from the `informed` nodes to the peers that they can
+/// reach. Stands in for `arbitrator/link/src/link/crl_exchange.rs`.
 fn propagate_revocation_list(w: &mut World, informed: &mut BTreeSet<usize>) {
     let all = 0..w.nodes.len();
     for (i, j) in all.clone().flat_map(|i| all.clone().map(move |j| (i, j))) {
@@ -324,9 +321,10 @@ fn propagate_revocation_list(w: &mut World, informed: &mut BTreeSet<usize>) {
     }
 }
 
-/// The survivor may be isolated or rebooted first, so its log can be behind. The ticket must still
-/// restart under a higher term.
-fn fail_others_and_go_alone(w: &mut World, survivor: usize, lost: &[usize]) {
+/// Powers off the `lost` nodes, and runs disaster recovery at `survivor`. The survivor may be
+/// isolated first, so its log can be behind. The ticket must still restart under a higher term than
+/// any before.
+fn fail_others_and_recover_alone(w: &mut World, survivor: usize, lost: &[usize]) {
     assert_refused(w, survivor, Command::RecoverAlone, "sites remove");
     if w.rng.chance_percent(50) {
         w.isolate(survivor);
@@ -356,12 +354,14 @@ fn random_disasters_keep_terms_growing_and_overlap_only_as_documented() {
     let (mut recoveries, mut at_risk, mut overlaps) = (0, 0, 0);
     for seed in seeds(300) {
         let (sites, arbitrators) = [(2, 1), (3, 0), (3, 2), (2, 1), (4, 1)][seed as usize % 5];
-        let (mut w, node_count) =
-            (World::with_ticket(seed, sites, arbitrators, FailoverMode::Auto), sites + arbitrators);
+        let (mut w, node_count) = (
+            World::with_running_ticket(seed, sites, arbitrators, FailoverMode::Auto),
+            sites + arbitrators,
+        );
         let survivor = w.rng.below(sites as u64) as usize;
         let mut lost: Vec<usize> = (0..node_count).filter(|i| *i != survivor).collect();
         lost.sort_by_cached_key(|_| w.rng.next_u64());
-        fail_others_and_go_alone(&mut w, survivor, &lost);
+        fail_others_and_recover_alone(&mut w, survivor, &lost);
         let (mut informed, mut overlap) = (BTreeSet::from([survivor]), false);
         for _ in 0..8 {
             w.heal_network();
@@ -379,8 +379,8 @@ fn random_disasters_keep_terms_growing_and_overlap_only_as_documented() {
                 run_for_random_ms(&mut w, 1..20);
                 propagate_revocation_list(&mut w, &mut informed);
             }
-            // The documented risk: an old majority is running, and the revocation list cannot reach
-            // it.
+            // Allow an overlap only in the case that docs/disaster.md accepts: a majority of the
+            // old members is running and has not received the revocation list.
             if lost.iter().filter(|i| w.nodes[**i].is_responsive() && !informed.contains(i)).count()
                 > node_count / 2
             {
@@ -415,27 +415,31 @@ fn random_disasters_keep_terms_growing_and_overlap_only_as_documented() {
 #[test]
 fn old_majority_stops_on_contact_without_revocation_list() {
     for seed in seeds(20) {
-        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Auto);
-        fail_others_and_go_alone(&mut w, 1, &[0, 2]);
+        let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Auto);
+        fail_others_and_recover_alone(&mut w, 1, &[0, 2]);
         for i in [0, 2] {
-            w.start(i);
+            w.start_member(i);
             run_for_random_ms(&mut w, 0..2_000);
         }
         w.run_for(5_000);
-        let standing = w.nodes[0].member.as_ref().map(Member::participation);
-        assert!(matches!(standing, Some(Participation::OutOfService(_))), "{}", log_tail(&w.log));
+        let participation = w.nodes[0].member.as_ref().map(Member::participation);
+        assert!(
+            matches!(participation, Some(Participation::OutOfService(_))),
+            "{}",
+            log_tail(&w.log)
+        );
     }
 }
 
 #[test]
 fn service_keeps_running_while_lost_members_are_readmitted() {
     for seed in seeds(20) {
-        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Auto);
-        fail_others_and_go_alone(&mut w, 1, &[0, 2]);
+        let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Auto);
+        fail_others_and_recover_alone(&mut w, 1, &[0, 2]);
         w.log.clear();
         for i in if seed % 2 == 0 { [0, 2] } else { [2, 0] } {
             w.wipe_store(i);
-            w.start(i);
+            w.start_member(i);
             run_for_random_ms(&mut w, 100..2_000);
             let (name, role) = (w.nodes[i].name.clone(), w.nodes[i].role);
             w.execute_ok(

@@ -1,10 +1,10 @@
-//! The random fault plans of every test run. `tests/run sim` runs more seeds.
+//! Runs as many random fault plans as fit into an ordinary test run. `tests/run sim` runs more.
 
 use tierce_sim::plan::{SimConfig, generate_plan};
 use tierce_sim::shrink::shrink_plan;
 use tierce_sim::simulation::run_plan;
 
-/// Repairs are not counted.
+/// The repairs that follow the faults do not count towards this number.
 const FAULTS_PER_PLAN: usize = 80;
 
 /// `TIERCE_SEEDS` sets the number of seeds.
@@ -28,9 +28,9 @@ fn random_faults_preserve_safety_and_liveness() {
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
-/// Regression seeds for the fault injector. It counted a member as recovered while its admission
-/// was uncommitted, or while a stopped member's log held its removal. It then destroyed another
-/// store, and with it the quorum.
+/// These seeds exposed a bug in the fault injector. It counted a member as recovered although the
+/// admission was uncommitted, or a stopped peer's log still held a removal of that member. The
+/// injector then destroyed another store, which cost the cluster its quorum.
 #[test]
 fn fault_plans_never_destroy_committed_majority() {
     for seed in [10_028_776, 10_058_142] {

@@ -18,7 +18,7 @@ fn promotion_loss_stays_within_recorded_bound() {
     assert!(promotions > seeds && lost > 0 && rejoins > 0, "the faults are too mild");
 }
 
-/// The standby's site wins the first election in some of these seeds.
+/// Uses several seeds, so that in some runs the standby site is the ledger's leader.
 #[test]
 fn primary_survives_partition_between_sites() {
     (1..=8).for_each(assert_primary_survives_site_partition);

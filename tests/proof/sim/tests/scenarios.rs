@@ -27,7 +27,7 @@ fn grant_waits_for_first_readiness_report() {
         Command::SetTicket { name: ticket_name("web"), policy: test_policy(FailoverMode::Manual) },
     );
     let grant = Command::Grant { name: ticket_name("web"), to: member_name("b") };
-    // Without a report, the grant is refused after about T.
+    // Without a readiness report, the grant is refused after about one promise duration (1 s).
     let submitted_at = w.now;
     match w.execute(0, grant.clone()) {
         Outcome::Refused(r) => {
@@ -49,10 +49,10 @@ fn grant_waits_for_first_readiness_report() {
 }
 
 #[test]
-fn voter_muted_during_confirmation_retries() {
-    let mut w = World::with_ticket(5, 2, 1, FailoverMode::Auto);
+fn voter_that_missed_store_confirmations_requests_them_again() {
+    let mut w = World::with_running_ticket(5, 2, 1, FailoverMode::Auto);
     w.crash(1);
-    w.start(1);
+    w.start_member(1);
     let deadline = w.local_time(1).holder;
     w.step(1, Input::ActiveUntil(deadline));
     w.run_for(50);
@@ -96,10 +96,10 @@ fn leader(w: &World) -> Option<usize> {
 
 #[test]
 fn leadership_transfer_is_faster_than_election() {
-    let mut w = World::with_ticket(4, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(4, 2, 1, FailoverMode::Auto);
     let first = leader(&w).expect("a leader exists");
     w.step(first, Input::TransferLeadership);
-    // An election after a timeout would take at least 200 ms.
+    // Allow only 100 ms, because an election after a timeout would take at least 200 ms.
     let other = |w: &World| leader(w).is_some_and(|leader| leader != first);
     assert!(w.run_until(100, other), "{}", log_tail(&w.log));
 }
@@ -107,7 +107,7 @@ fn leadership_transfer_is_faster_than_election() {
 #[test]
 fn command_during_leadership_transfer_succeeds() {
     for (seed, delay) in (0..36).map(|n| (n, n % 12)) {
-        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Auto);
+        let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Auto);
         let first = leader(&w).expect("a leader exists");
         // A slow disk delays the old leader's response until after the new leader's first message.
         w.nodes[first].disk.max_latency_ns = 40 * MS;
@@ -121,7 +121,7 @@ fn command_during_leadership_transfer_succeeds() {
 
 #[test]
 fn relocatable_sites_yield_leadership_to_arbitrator() {
-    let mut w = World::with_ticket(4, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(4, 2, 1, FailoverMode::Auto);
     let first = leader(&w).expect("a leader exists");
     assert!(first < 2, "a site leads first");
     for site in 0..2 {
@@ -139,7 +139,7 @@ fn relocatable_sites_yield_leadership_to_arbitrator() {
 
 #[test]
 fn reloaded_config_digest_is_compared_without_restart() {
-    let mut w = World::with_ticket(4, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(4, 2, 1, FailoverMode::Auto);
     let is_digest_alarm = |a: &Alarm| matches!(a, Alarm::ConfigMismatch { .. });
     assert!(!w.nodes.iter().any(|n| n.alarms.iter().any(is_digest_alarm)));
     w.step(0, Input::ConfigReloaded([8; 16]));
@@ -158,7 +158,7 @@ fn reloaded_config_digest_is_compared_without_restart() {
 
 #[test]
 fn move_to_dead_site_is_refused_and_service_keeps_running() {
-    let mut w = World::with_ticket(5, 2, 1, FailoverMode::Manual);
+    let mut w = World::with_running_ticket(5, 2, 1, FailoverMode::Manual);
     w.power_off(1);
     w.run_for(20);
     let command =
@@ -173,7 +173,7 @@ fn move_to_dead_site_is_refused_and_service_keeps_running() {
 
 #[test]
 fn power_off_proof_is_accepted_for_superseded_revoked_session() {
-    let mut w = World::with_ticket(6, 2, 1, FailoverMode::Manual);
+    let mut w = World::with_running_ticket(6, 2, 1, FailoverMode::Manual);
     let fenced = Policy { regrant: RegrantCondition::Fenced, ..test_policy(FailoverMode::Manual) };
     w.execute_ok(0, Command::SetTicket { name: ticket_name("web"), policy: fenced });
     w.nodes[0].stop_duration = StopDuration::OverBudget;
@@ -181,7 +181,7 @@ fn power_off_proof_is_accepted_for_superseded_revoked_session() {
     let lost = |w: &World| w.holder_seen_by(1, WEB).is_none();
     assert!(w.run_until(5_000, lost), "{}", log_tail(&w.log));
     w.power_off(0);
-    w.start(0);
+    w.start_member(0);
     assert!(w.run_until(10_000, World::all_members_active), "{}", log_tail(&w.log));
     w.run_for(1_000);
     let note = "its power was cut".to_owned();
@@ -193,7 +193,7 @@ fn power_off_proof_is_accepted_for_superseded_revoked_session() {
 fn move_cancelled_during_release_never_restarts_old_term() {
     let mut cancelled = 0;
     for seed in 0..40 {
-        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Manual);
+        let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Manual);
         w.network.delay_ms = (5, 60);
         let note = String::new;
         w.submit(0, Command::Move { name: ticket_name("web"), to: member_name("b"), note: note() });
@@ -212,7 +212,7 @@ fn move_cancelled_during_release_never_restarts_old_term() {
 #[test]
 fn takeover_after_power_loss_completes_within_promise() {
     for seed in 0..20 {
-        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Auto);
+        let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Auto);
         w.run_for(w.timing.renew_interval.as_millis() as u64 * seed / 20);
         let started_at = w.now;
         w.power_off(0);
@@ -220,7 +220,8 @@ fn takeover_after_power_loss_completes_within_promise() {
             w.run_until(3_000, |w| w.holder_seen_by(1, WEB).as_deref() == Some("b"));
         assert!(has_taken_over, "seed {seed}\n{}", log_tail(&w.log));
         let elapsed_ms = (w.now - started_at) / MS;
-        // T at the slowest clock, two round trips of 6 ms, two writes of 1.2 ms, late timers.
+        // The bound adds up the promise duration on the slowest clock, two round trips of 6 ms, two
+        // disk writes of 1.2 ms, and a margin for late timers.
         assert!(
             elapsed_ms <= 1_010 + 12 + 3 + 20,
             "seed {seed}: {elapsed_ms} ms\n{}",
@@ -233,7 +234,7 @@ fn takeover_after_power_loss_completes_within_promise() {
 #[test]
 fn isolated_holder_stops_before_standby_starts() {
     for seed in 0..20 {
-        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Auto);
+        let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Auto);
         w.isolate(0);
         assert!(w.run_until(3_000, |w| w.running_site(WEB).is_none()));
         let stopped_at = w.now;
@@ -248,7 +249,7 @@ fn isolated_holder_stops_before_standby_starts() {
 
 #[test]
 fn short_partition_causes_no_takeover() {
-    let mut w = World::with_ticket(3, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(3, 2, 1, FailoverMode::Auto);
     let budget = w.timing.max_tolerated_outage(w.timing.stop_budget).as_millis() as u64;
     let term = w.latest_terms[&WEB];
     for _ in 0..5 {
@@ -263,11 +264,11 @@ fn short_partition_causes_no_takeover() {
 
 #[test]
 fn holder_survives_loss_of_either_other_voter() {
-    let mut w = World::with_ticket(4, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(4, 2, 1, FailoverMode::Auto);
     w.crash(2);
     w.run_for(5_000);
     assert_eq!(w.running_site(WEB), Some("a"), "the arbitrator lost: the sites go on");
-    w.start(2);
+    w.start_member(2);
     w.run_for(2_000);
     w.power_off(1);
     w.run_for(5_000);
@@ -276,7 +277,7 @@ fn holder_survives_loss_of_either_other_voter() {
 
 #[test]
 fn holder_without_quorum_stops_and_fails_reads() {
-    let mut w = World::with_ticket(5, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(5, 2, 1, FailoverMode::Auto);
     w.power_off(1);
     w.crash(2);
     w.run_for(3_000);
@@ -290,7 +291,7 @@ fn holder_without_quorum_stops_and_fails_reads() {
 
 #[test]
 fn guard_stops_services_of_frozen_agent_before_takeover() {
-    let mut w = World::with_ticket(6, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(6, 2, 1, FailoverMode::Auto);
     w.freeze(0);
     assert!(w.run_until(4_000, |w| w.running_site(WEB) == Some("b")), "{}", log_tail(&w.log));
     w.run_for(1_000);
@@ -301,7 +302,7 @@ fn guard_stops_services_of_frozen_agent_before_takeover() {
 
 #[test]
 fn planned_move_does_not_wait_for_lease_expiry() {
-    let mut w = World::with_ticket(7, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(7, 2, 1, FailoverMode::Auto);
     let before = w.latest_terms[&WEB];
     w.execute_ok(
         1,
@@ -322,7 +323,7 @@ fn planned_move_does_not_wait_for_lease_expiry() {
 
 #[test]
 fn stale_handover_affects_neither_later_holder_nor_cancelled_move() {
-    let mut w = World::with_ticket(7, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(7, 2, 1, FailoverMode::Auto);
     let is_done = |w: &mut World, term, to: &str, force| {
         let (to, note) = (member_name(to), String::new());
         let command = Command::HandOver { name: ticket_name("web"), term, to, force, note };
@@ -342,7 +343,7 @@ fn stale_handover_affects_neither_later_holder_nor_cancelled_move() {
 
 #[test]
 fn revoked_ticket_stays_free_until_granted() {
-    let mut w = World::with_ticket(8, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(8, 2, 1, FailoverMode::Auto);
     w.execute_ok(0, Command::Revoke { name: ticket_name("web"), note: String::new() });
     assert!(w.run_until(2_000, |w| w.holder_seen_by(2, WEB).is_none()), "{}", log_tail(&w.log));
     w.run_for(5_000);
@@ -353,7 +354,7 @@ fn revoked_ticket_stays_free_until_granted() {
 
 #[test]
 fn forced_revoke_of_stuck_ticket_spares_other_tickets() {
-    let mut w = World::with_ticket(9, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(9, 2, 1, FailoverMode::Auto);
     w.execute_ok(
         0,
         Command::SetTicket { name: ticket_name("db"), policy: test_policy(FailoverMode::Auto) },
@@ -384,11 +385,11 @@ fn forced_revoke_of_stuck_ticket_spares_other_tickets() {
 
 #[test]
 fn quick_agent_restart_keeps_ticket_and_term() {
-    let mut w = World::with_ticket(10, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(10, 2, 1, FailoverMode::Auto);
     let term = w.latest_terms[&WEB];
     w.crash(0);
     w.run_for(100);
-    w.start(0);
+    w.start_member(0);
     w.run_for(5_000);
     assert_eq!(
         (w.running_site(WEB), w.latest_terms[&WEB]),
@@ -401,7 +402,7 @@ fn quick_agent_restart_keeps_ticket_and_term() {
 #[test]
 fn agent_restarted_during_move_stops_services_before_release() {
     for seed in 30..50 {
-        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Auto);
+        let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Auto);
         w.crash(0);
         assert!(w.run_until(700, |w| w.leader().is_some_and(|l| l != 0)), "{}", log_tail(&w.log));
         w.submit(
@@ -409,7 +410,7 @@ fn agent_restarted_during_move_stops_services_before_release() {
             Command::Move { name: ticket_name("web"), to: member_name("b"), note: String::new() },
         );
         w.run_for(seed % 60);
-        w.start(0);
+        w.start_member(0);
         assert!(
             w.run_until(6_000, |w| w.running_site(WEB) == Some("b")),
             "seed {seed}\n{}",
@@ -421,7 +422,7 @@ fn agent_restarted_during_move_stops_services_before_release() {
 #[test]
 fn session_fenced_by_minority_keeps_ticket_and_term() {
     // Members b and y lose contact with site a, but they are only two of five voters.
-    let mut w = World::with_ticket(11, 2, 3, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(11, 2, 3, FailoverMode::Auto);
     let y = w.node_index("y");
     let b = w.node_index("b");
     for other in [y, b] {
@@ -438,7 +439,7 @@ fn session_fenced_by_minority_keeps_ticket_and_term() {
 
 #[test]
 fn fenced_policy_waits_for_power_off_proof() {
-    let mut w = World::with_ticket(12, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(12, 2, 1, FailoverMode::Auto);
     let fenced = Policy { regrant: RegrantCondition::Fenced, ..test_policy(FailoverMode::Auto) };
     w.execute_ok(0, Command::SetTicket { name: ticket_name("web"), policy: fenced });
     w.power_off(0);
@@ -455,7 +456,7 @@ fn fenced_policy_waits_for_power_off_proof() {
 
 #[test]
 fn device_proof_shortens_takeover() {
-    let mut w = World::with_ticket(13, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(13, 2, 1, FailoverMode::Auto);
     let session = w.nodes[1]
         .member
         .as_ref()
@@ -481,7 +482,7 @@ fn device_proof_shortens_takeover() {
 
 #[test]
 fn isolated_site_is_fenced_when_ticket_needs_proof() {
-    let mut w = World::with_ticket(15, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(15, 2, 1, FailoverMode::Auto);
     let fenced = Policy { regrant: RegrantCondition::Fenced, ..test_policy(FailoverMode::Auto) };
     w.execute_ok(0, Command::SetTicket { name: ticket_name("web"), policy: fenced });
     w.install_fence_devices(PowerOffPolicy::WhenProofNeeded);
@@ -493,12 +494,14 @@ fn isolated_site_is_fenced_when_ticket_needs_proof() {
 #[test]
 fn early_fencing_takes_over_before_promises_expire() {
     for seed in 0..20 {
-        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Auto);
+        let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Auto);
         w.install_fence_devices(PowerOffPolicy::Early);
         let started_at = w.now;
         w.isolate(0);
         assert!(w.run_until(2_000, |w| w.running_site(WEB) == Some("b")), "{}", log_tail(&w.log));
-        // H - W - B = 460 ms of silence, then two queries, the fence device, a vote and a grant.
+        // Early fencing begins after 460 ms of silence: the usable lease minus the watchdog timeout
+        // and the stop budget (H − W − B). The rest of the bound covers two queries, the fence
+        // device, a vote and the grant.
         let elapsed_ms = (w.now - started_at) / MS;
         assert!(elapsed_ms < 950, "seed {seed}: {elapsed_ms} ms\n{}", log_tail(&w.log));
     }
@@ -506,7 +509,7 @@ fn early_fencing_takes_over_before_promises_expire() {
 
 #[test]
 fn site_reachable_by_arbitrator_is_not_fenced() {
-    let mut w = World::with_ticket(17, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(17, 2, 1, FailoverMode::Auto);
     w.install_fence_devices(PowerOffPolicy::Early);
     w.network.blocked_links.extend([(0, 1), (1, 0)]);
     w.run_for(10_000);
@@ -516,7 +519,7 @@ fn site_reachable_by_arbitrator_is_not_fenced() {
 
 #[test]
 fn move_rate_limit_does_not_block_second_takeover() {
-    let mut w = World::with_ticket(14, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(14, 2, 1, FailoverMode::Auto);
     let rate_limited =
         Policy { min_move_interval: Duration::from_hours(1), ..test_policy(FailoverMode::Auto) };
     w.execute_ok(0, Command::SetTicket { name: ticket_name("web"), policy: rate_limited });
@@ -531,7 +534,7 @@ fn move_rate_limit_does_not_block_second_takeover() {
 #[test]
 fn non_automatic_modes_do_not_take_over() {
     for mode in [FailoverMode::Observe, FailoverMode::Confirm, FailoverMode::Manual] {
-        let mut w = World::with_ticket(15, 2, 1, mode);
+        let mut w = World::with_running_ticket(15, 2, 1, mode);
         w.power_off(0);
         w.run_for(6_000);
         assert_eq!(w.holder_seen_by(1, WEB), None);
@@ -549,10 +552,10 @@ fn non_automatic_modes_do_not_take_over() {
 
 #[test]
 fn unready_site_is_skipped_and_move_refusal_gives_reason() {
-    let mut w = World::with_ticket(16, 3, 2, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(16, 3, 2, FailoverMode::Auto);
     w.nodes[1].is_ready = false;
     w.crash(1);
-    w.start(1);
+    w.start_member(1);
     w.run_for(3_000);
     match w.execute(
         0,
@@ -567,7 +570,7 @@ fn unready_site_is_skipped_and_move_refusal_gives_reason() {
 
 #[test]
 fn leader_replicates_command_immediately() {
-    let mut w = World::with_ticket(18, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(18, 2, 1, FailoverMode::Auto);
     w.run_for(100);
     let leader = w.leader().expect("a leader exists");
     for n in 0..10 {
@@ -581,7 +584,8 @@ fn leader_replicates_command_immediately() {
             },
         );
         assert!(w.run_until(1_000, |w| w.nodes[leader].outcomes.contains_key(&request)));
-        // A round trip of 2 to 10 ms and two writes of up to 1 ms.
+        // The bound allows one round trip of up to 10 ms and two disk writes of about 1 ms each,
+        // but no wait for the next heartbeat.
         let elapsed_ms = (w.now - submitted_at) / MS;
         assert!(elapsed_ms <= 14, "it took {elapsed_ms} ms\n{}", log_tail(&w.log));
     }
@@ -589,31 +593,31 @@ fn leader_replicates_command_immediately() {
 
 #[test]
 fn voter_stops_on_disk_failure_and_rejoins_after_repair() {
-    let mut w = World::with_ticket(19, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(19, 2, 1, FailoverMode::Auto);
     w.nodes[2].disk.health = DiskHealth::Failing;
     w.execute_ok(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
     w.run_for(1_000);
     assert!(w.nodes[2].member.is_none(), "R6: the member is gone");
     w.nodes[2].disk.health = DiskHealth::Healthy;
-    w.start(2);
+    w.start_member(2);
     w.run_for(2_000);
     assert!(w.all_members_active(), "{}", log_tail(&w.log));
 }
 
 #[test]
 fn manual_ticket_returns_after_graceful_restart() {
-    let mut w = World::with_ticket(20, 2, 1, FailoverMode::Manual);
+    let mut w = World::with_running_ticket(20, 2, 1, FailoverMode::Manual);
     w.step(0, Input::Leave);
     w.run_for(2_000);
     assert_eq!(w.running_site(WEB), None);
     w.crash(0);
-    w.start(0);
+    w.start_member(0);
     assert!(w.run_until(4_000, |w| w.running_site(WEB) == Some("a")), "{}", log_tail(&w.log));
 }
 
 #[test]
 fn graceful_leave_triggers_immediate_takeover() {
-    let mut w = World::with_ticket(20, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(20, 2, 1, FailoverMode::Auto);
     let started_at = w.now;
     w.step(0, Input::Leave);
     assert!(w.run_until(2_000, |w| w.running_site(WEB) == Some("b")), "{}", log_tail(&w.log));
@@ -635,7 +639,7 @@ fn graceful_leave_triggers_immediate_takeover() {
 
 #[test]
 fn timing_change_applies_live_and_unsafe_timing_is_refused() {
-    let mut w = World::with_ticket(22, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(22, 2, 1, FailoverMode::Auto);
     let longer =
         tierce_ticket::timing::Timing { promise: Duration::from_millis(1_400), ..w.timing };
     w.execute_ok(0, Command::SetTiming(longer));
@@ -658,7 +662,7 @@ fn timing_change_applies_live_and_unsafe_timing_is_refused() {
 
 #[test]
 fn repeated_identical_timing_keeps_service_running() {
-    let mut w = World::with_ticket(27, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(27, 2, 1, FailoverMode::Auto);
     let term = w.latest_terms[&WEB];
     for _ in 0..3 {
         w.execute_ok(1, Command::SetTiming(w.timing));
@@ -676,7 +680,7 @@ fn repeated_identical_timing_keeps_service_running() {
 
 #[test]
 fn freeze_policy_does_not_stop_services_on_lease_expiry() {
-    let mut w = World::with_ticket(23, 2, 1, FailoverMode::Manual);
+    let mut w = World::with_running_ticket(23, 2, 1, FailoverMode::Manual);
     let freeze = Policy { on_loss: LossPolicy::Freeze, ..test_policy(FailoverMode::Manual) };
     w.execute_ok(0, Command::SetTicket { name: ticket_name("web"), policy: freeze.clone() });
     let thaw =

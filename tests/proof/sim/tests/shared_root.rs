@@ -1,4 +1,5 @@
-//! Two machines with one root file system (docs/early-start.md). Only a reset unmounts it.
+//! Tests two machines that share one root file system (docs/early-start.md). The holder cannot
+//! unmount it, so only a reset of the machine frees the ticket safely.
 
 use tierce_sim::node::StopDuration;
 use tierce_sim::{World, log_tail, member_name, ticket_name};
@@ -10,13 +11,14 @@ use tierce_ticket::ids::TicketId;
 const ROOT_TICKET: TicketId = TicketId(1);
 
 fn shared_root_cluster(seed: u64) -> World {
-    let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Auto);
     w.nodes.iter_mut().for_each(|node| node.stop_duration = StopDuration::UntilReset);
     w
 }
 
-/// Injects a random fault before the power cut. Returns whether the other machine took over. The
-/// EXCL check ensures after each event that root is not mounted twice.
+/// Usually injects a random fault, and then cuts and restores the holder's power. Returns whether
+/// the other machine took over. Meanwhile the simulator's EXCL check ensures that the root file
+/// system is never mounted twice.
 fn power_cycle_holder(w: &mut World, rng: &mut Random) -> bool {
     let holder = w.node_index(w.running_site(ROOT_TICKET).expect("root is mounted"));
     let lease = w.timing.promise.as_millis() as u64;
@@ -27,9 +29,9 @@ fn power_cycle_holder(w: &mut World, rng: &mut Random) -> bool {
         2 => w.power_off(1 - holder),
         3 => w.power_off(2),
         4 => {
-            w.crash(holder); // a hand-over between two agents
+            w.crash(holder); // models one agent process replacing another
             w.run_for(rng.below(lease / 2));
-            w.start(holder);
+            w.start_member(holder);
         }
         5 => {
             w.submit(
@@ -46,7 +48,7 @@ fn power_cycle_holder(w: &mut World, rng: &mut Random) -> bool {
     let settled = (0..60).any(|_| {
         for node in 0..3 {
             if w.nodes[node].member.is_none() {
-                w.start(node);
+                w.start_member(node);
             }
         }
         w.run_for(lease);

@@ -27,7 +27,7 @@ fn site_b_batches_after(w: &World, after: LogIndex) -> Vec<Vec<Op>> {
 
 #[test]
 fn a_signed_move_takes_two_entries() {
-    let mut w = World::with_ticket(70, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(70, 2, 1, FailoverMode::Auto);
     w.run_for(100);
     let before = site_b_registry(&w).last_applied();
     w.execute_ok(
@@ -42,10 +42,11 @@ fn a_signed_move_takes_two_entries() {
     );
 }
 
-/// A site's proof reaches the voters through the leader, and the takeover is one entry.
+/// Site b has proof that site a is powered off, but cannot reach site c. The leader must forward
+/// the proof, and the takeover must still take only one ledger entry.
 #[test]
 fn leading_arbitrator_forwards_signed_proof() {
-    let mut w = World::with_ticket(71, 3, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(71, 3, 1, FailoverMode::Auto);
     let fenced = Policy { regrant: RegrantCondition::Fenced, ..test_policy(FailoverMode::Auto) };
     w.execute_ok(0, Command::SetTicket { name: ticket_name("web"), policy: fenced });
     for site in 0..3 {
@@ -68,7 +69,7 @@ fn leading_arbitrator_forwards_signed_proof() {
 #[test]
 fn many_releases_share_few_signatures() {
     let ticket_count = std::env::var("TIERCE_TICKETS").map_or(300, |n| n.parse().unwrap());
-    let mut w = World::with_ticket(72, 2, 1, FailoverMode::Manual);
+    let mut w = World::with_running_ticket(72, 2, 1, FailoverMode::Manual);
     w.logging = false;
     for n in 1..ticket_count {
         let t = ticket_name(&format!("t{n}"));
@@ -98,7 +99,8 @@ fn many_releases_share_few_signatures() {
 
 #[test]
 fn a_snapshot_that_breaks_an_invariant_is_refused() {
-    let bytes = site_b_registry(&World::with_ticket(73, 2, 1, FailoverMode::Auto)).to_bytes();
+    let bytes =
+        site_b_registry(&World::with_running_ticket(73, 2, 1, FailoverMode::Auto)).to_bytes();
     let mut accepted = 0;
     for (offset, value) in
         (0..bytes.len()).flat_map(|offset| (0..4).map(move |value| (offset, value)))
@@ -117,7 +119,8 @@ fn a_snapshot_that_breaks_an_invariant_is_refused() {
 /// so only the arbitrator can lead.
 #[test]
 fn arbitrator_leads_takeover_when_standby_log_is_behind() {
-    let mut worlds = (0..100).map(|seed| World::with_ticket(seed, 2, 1, FailoverMode::Auto));
+    let mut worlds =
+        (0..100).map(|seed| World::with_running_ticket(seed, 2, 1, FailoverMode::Auto));
     let mut w = worlds.find(|w| w.leader() == Some(0)).unwrap();
     w.run_for(100);
     w.network.blocked_links.extend([(0, 1), (1, 0)]);
@@ -130,7 +133,7 @@ fn arbitrator_leads_takeover_when_standby_log_is_behind() {
 
 #[test]
 fn arbitrator_leads_takeover_when_sites_are_partitioned() {
-    let mut w = World::with_ticket(74, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(74, 2, 1, FailoverMode::Auto);
     w.run_for(100);
     w.network.blocked_links.extend([(0, 1), (1, 0)]);
     w.step(0, Input::PeerDown(member_name("b")));
@@ -156,12 +159,12 @@ fn assert_arbitrator_leads_takeover(mut w: World) {
 /// recent enough to lead.
 #[test]
 fn returning_member_follows_new_member_and_learns_its_key() {
-    let mut w = World::with_ticket(75, 4, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(75, 4, 1, FailoverMode::Auto);
     w.run_for(100);
     w.crash(1);
     w.crash(2);
     w.wipe_store(2);
-    w.start(2);
+    w.start_member(2);
     w.run_for(2_000);
     w.execute_ok(0, tierce_sim::plan::FaultInjector::admit_command(&w, 2));
     w.run_for(2_000);
@@ -170,8 +173,8 @@ fn returning_member_follows_new_member_and_learns_its_key() {
     w.execute_ok(0, Command::Resume { name: ticket_name("web") });
     w.power_off(0);
     w.power_off(4);
-    w.start(3);
-    w.start(1);
+    w.start_member(3);
+    w.start_member(1);
     let taken_over = |w: &World| {
         w.running_site(WEB).is_some() && w.running_site(WEB) == w.holder_seen_by(1, WEB).as_deref()
     };
@@ -182,7 +185,9 @@ fn returning_member_follows_new_member_and_learns_its_key() {
 #[test]
 fn oversized_duration_is_rejected_in_snapshot_and_command() {
     let mut configuration =
-        site_b_registry(&World::with_ticket(76, 2, 1, FailoverMode::Auto)).configuration().clone();
+        site_b_registry(&World::with_running_ticket(76, 2, 1, FailoverMode::Auto))
+            .configuration()
+            .clone();
     configuration.timing.promise = Duration::MAX;
     let command = postcard::to_allocvec(&Command::SetTiming(configuration.timing)).unwrap();
     assert!(postcard::from_bytes::<Command>(&command).is_err());

@@ -2,7 +2,7 @@
 
 use std::panic::catch_unwind;
 
-use tierce_sim::site::{Case, Coverage, run_seed};
+use tierce_sim::site::{Coverage, CoveragePoint, run_seed};
 
 #[test]
 fn site_simulation_holds_invariants_and_covers_all_cases() {
@@ -18,7 +18,7 @@ fn site_simulation_holds_invariants_and_covers_all_cases() {
         }
     }
     println!("{seeds_per_case:#?}");
-    for case in Case::ALL {
+    for case in CoveragePoint::ALL {
         assert!(seeds_per_case.get(case) >= Some(&(seeds / 500)), "too few seeds reach {case:?}");
     }
 }

@@ -93,7 +93,7 @@ pub(super) fn request(
     let mut pending = PendingRequest::send(namespace, server, op, ticket)?;
     loop {
         let response = pending.read_response()?;
-        // "More" and "Pending" are followed by the final answer.
+        // The result codes "More" and "Pend" mean that another response will follow.
         if op == BoothCommand::List || !matches!(&*response.result_code, "More" | "Pend") {
             return Ok(response);
         }

@@ -4,7 +4,7 @@ use super::client::{BODY_BYTES, HEADER_BYTES, MAGIC, TICKET_NAME_BYTES, VERSION}
 use crate::net::VirtualNetwork;
 
 const NO_LEADER: u32 = u32::MAX;
-/// Greater than any term of a short run.
+/// Higher than any election term that booth reaches in a short test, so the forgery is not stale.
 const FORGED_TERM: u32 = 100;
 
 /// Builds the datagram with which `member` would give up the leadership of `ticket`.

@@ -4,8 +4,9 @@
 //! shim replaces `crm_ticket`: it keeps one file per ticket, and timestamps the start and end of
 //! each write. This measures booth at its best, with no cluster manager and no resource to start.
 //!
-//! Versions before booth 1.2 hang on Linux 6.9 and later. A preloaded library fixes only their
-//! netlink read. Both helpers are compiled when the cluster is created.
+//! Versions before booth 1.2 hang in a netlink read on Linux 6.9 and later. A preloaded library
+//! fixes that read and changes nothing else. The shim and the library are compiled when the cluster
+//! is created.
 
 mod client;
 mod forge;
@@ -70,8 +71,8 @@ impl BoothCluster {
     /// Creates the machines and files. Call `reset_and_start` to start the daemons.
     pub fn new(options: Options) -> Result<Self> {
         if !Self::is_installed() {
-            let next = "apt-get install booth booth-pacemaker pacemaker-cli-utils".to_owned();
-            return Err(RigError::ProgramMissing { path: BOOTHD_PATH.into(), remedy: next });
+            let remedy = "apt-get install booth booth-pacemaker pacemaker-cli-utils".to_owned();
+            return Err(RigError::ProgramMissing { path: BOOTHD_PATH.into(), remedy });
         }
         let tool = Programs::locate()?.path("tierce-rig-tool")?;
         let host_count = 3 + usize::from(options.has_outsider);
@@ -122,8 +123,6 @@ impl BoothCluster {
         MEMBER_NAMES.iter().map(|n| log_tail(&self.path(&format!("{n}.log")))).collect()
     }
 
-    // ---- processes and faults -----------------------------------------------------------------
-
     /// Erases all ticket state, heals the network, restarts all daemons and waits until they
     /// respond.
     pub fn reset_and_start(&mut self) -> Result<()> {
@@ -155,7 +154,8 @@ impl BoothCluster {
         };
         poll_until(crate::limits::CLUSTER_FORMATION_TIMEOUT, all_respond)
             .ok_or_else(timeout_error)?;
-        // A new daemon waits for `timeout` to learn the ticket state from its peers.
+        // A new daemon spends booth's `timeout` period learning the ticket state from its peers, so
+        // wait until that is over.
         std::thread::sleep(self.options.timeout + Duration::from_millis(500));
         Ok(())
     }
@@ -211,7 +211,8 @@ impl BoothCluster {
             .ok_or_else(|| RigError::MachineOff(MEMBER_NAMES[member].to_owned()))
     }
 
-    /// Daemons that the test killed or powered off are not included.
+    /// Names the members whose daemon exited by itself. Daemons that the test killed or powered off
+    /// are not included.
     pub fn exited_daemons(&mut self) -> Vec<&'static str> {
         let mut exited = Vec::new();
         for (daemon, name) in self.daemons.iter_mut().zip(MEMBER_NAMES) {
@@ -240,9 +241,7 @@ impl BoothCluster {
         self.daemons[member] = None;
     }
 
-    // ---- client requests ----------------------------------------------------------------------
-
-    /// Blocks until the final response.
+    /// Blocks until booth's final response, skipping intermediate ones such as "Pend".
     pub fn request(&self, member: usize, op: BoothCommand, ticket: &str) -> Result<BoothResponse> {
         client::request(
             self.net.namespace(member),
@@ -285,7 +284,7 @@ impl BoothCluster {
         })
     }
 
-    /// Returns booth's own text, or an empty string if the request fails.
+    /// Returns the ticket list as booth formats it, or an empty string if the request fails.
     pub fn list_tickets(&self, member: usize) -> String {
         self.request(member, BoothCommand::List, "").map(|a| a.ticket_list).unwrap_or_default()
     }
@@ -295,8 +294,6 @@ impl BoothCluster {
             (format!("ticket: {ticket},"), format!("leader: {}", VirtualNetwork::address(site)));
         self.list_tickets(member).lines().any(|l| l.starts_with(&ticket) && l.contains(&leader))
     }
-
-    // ---- ticket writes ------------------------------------------------------------------------
 
     fn state_dir(&self, site: usize) -> PathBuf {
         self.path(&format!("state-{}", MEMBER_NAMES[site]))
@@ -317,7 +314,8 @@ impl BoothCluster {
         WriteWatcher(LineFollower::from_end(self.write_log_path(site)))
     }
 
-    /// One list per site. An interval that is still open ends at `to`.
+    /// Returns, for each site, the intervals in which it had `ticket` marked as granted. An
+    /// interval that is still open ends at `to`.
     pub fn granted_intervals(&self, ticket: &str, to: MonoTime) -> [Vec<WitnessRun>; 2] {
         [0, 1].map(|site| granted_intervals(&self.ticket_writes(site), ticket, to))
     }

@@ -17,7 +17,7 @@ pub struct Options {
     pub retries: u32,
     /// The tickets are named t0, t1 and so on.
     pub ticket_count: usize,
-    /// Lines of the section `__defaults__`.
+    /// Lines for the `__defaults__` ticket section of `booth.conf`, which apply to every ticket.
     pub ticket_defaults: String,
     /// A member index and its own `timeout`, to simulate mismatched configuration files.
     pub timeout_override: Option<(usize, Duration)>,
@@ -27,7 +27,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Comparable to Tierce with T = 1 s. Round trips take 2 ms.
+    /// Comparable to Tierce with a promise duration of 1 s. Network round trips take 2 ms.
     pub fn with_1s_lease(seed: u64) -> Self {
         Self {
             link_rule: LinkRule::delayed(Duration::from_millis(1)),
@@ -42,7 +42,7 @@ impl Options {
         }
     }
 
-    /// Uses only whole seconds in `booth.conf`.
+    /// All times are whole seconds, so `booth.conf` needs no `ms` suffixes.
     pub fn with_10s_lease(seed: u64) -> Self {
         Self {
             expire: Duration::from_secs(10),

@@ -1,10 +1,11 @@
 //! Builds a cluster for a test: its configuration files, its identities and its daemons' commands.
 //!
 //! A fixture describes the members and tickets, and chooses a [`Placement`]. It then calls
-//! [`ClusterBuilder::provision`], and runs each member's [`ClusterBuilder::daemon_command`] where
-//! it likes. The daemons found the cluster when they meet.
+//! [`ClusterBuilder::provision`], and runs each member's [`ClusterBuilder::daemon_command`] itself.
+//! The daemons found the cluster once they are all connected.
 //!
-//! In any value, `{site}` stands for the file's site, and `{dir}` for the cluster's directory.
+//! In any configuration value, `{site}` is replaced by the name of the site being configured, and
+//! `{dir}` by the cluster's directory.
 
 mod provision;
 mod render;
@@ -26,9 +27,9 @@ pub fn machine_address(n: usize) -> SocketAddrV4 {
 /// Determines the daemons' paths and listen addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Placement {
-    /// Side by side on this host, without root.
+    /// All daemons run directly on this host, on loopback addresses. Root is not needed.
     Loopback,
-    /// On the rig's machines, each with its own network and `/run`.
+    /// Each daemon runs on a rig machine, with its own network namespace and `/run`.
     Machines,
 }
 
@@ -37,7 +38,8 @@ pub enum MemberKind {
     SingleMachine,
     /// A site whose nodes run Tierce's own cluster manager.
     NativeCluster(Vec<Node>),
-    /// A site of Pacemaker's nodes. The agent of the first one acts for the site.
+    /// A site whose nodes run Pacemaker. The first node's agent votes and holds tickets for the
+    /// site.
     Pacemaker(Vec<Node>),
     Arbitrator,
 }
@@ -80,7 +82,8 @@ impl Ticket {
         Self::new(name).set("mode", "auto").set("one-move-per", "0s").accept_uncontained()
     }
 
-    /// Accepts all uncontained resources, because a test cannot reset its machine.
+    /// Allows resources whose effects can outlive their cgroup. They normally require a reset of
+    /// the machine as the guard's last resort, which a test cannot do.
     pub fn accept_uncontained(mut self) -> Self {
         self.policy_toml += &toml_line("accept-uncontained", vec!["*"]);
         self
@@ -116,7 +119,7 @@ pub struct ClusterBuilder {
     quorum_arbitrator: Option<&'static str>,
     /// Top-level lines that all sites share.
     top_level_toml: String,
-    /// The tables that follow the members.
+    /// TOML tables, such as tickets, that are rendered after the `[[member]]` tables.
     trailing_toml: String,
 }
 
@@ -146,17 +149,17 @@ impl ClusterBuilder {
             .fold(self, |builder, ((name, kind), address)| builder.member(name, kind, &[*address]))
     }
 
-    /// Gives these sites the certificate authority.
+    /// Sets the `ca` key at these sites, so that they can issue certificates.
     pub fn authority_sites(self, authority_sites: &'static [&'static str]) -> Self {
         Self { authority_sites, ..self }
     }
 
-    /// Names the arbitrator that decides between two halves of a site's nodes.
+    /// Names the arbitrator that breaks the tie when a site's nodes split into equal halves.
     pub fn quorum_arbitrator(self, quorum_arbitrator: Option<&'static str>) -> Self {
         Self { quorum_arbitrator, ..self }
     }
 
-    /// Sets the guard's last resort and its command line, which is the default one if empty.
+    /// Sets the guard's last resort and command line. An empty `command` keeps the default.
     pub fn guard(self, last_resort: &str, command: &[&str]) -> Self {
         let mut guard = toml::toml! { last-resort = last_resort };
         guard.extend((!command.is_empty()).then(|| ("program".into(), command.to_vec().into())));
@@ -173,7 +176,7 @@ impl ClusterBuilder {
         self.set("ocf-root", "{dir}/ocf")
     }
 
-    /// Adds a top-level key that has no method here.
+    /// Adds any top-level key to `agent.toml`. Use it for keys without a dedicated builder method.
     pub fn set(mut self, key: &str, value: impl Into<toml::Value>) -> Self {
         self.top_level_toml += &toml_line(key, value);
         self

@@ -48,7 +48,8 @@ impl ClusterBuilder {
         Ok(())
     }
 
-    /// Creates the authority in `ca`, each identity in `MEMBER/pki`, and ring keys in `SITE.key`.
+    /// Creates the certificate authority in `ca`, each member's certificate and key in
+    /// `MEMBER/pki`, and the ring key of each native cluster in `SITE.key`.
     ///
     /// # Panics
     /// If the cluster has no placement.

@@ -71,7 +71,7 @@ impl ClusterBuilder {
             .unwrap_or_else(|| panic!("{machine} is not in the cluster"))
     }
 
-    /// The `agent.toml` of `machine`, which names a node, or a site of a single machine.
+    /// Renders `agent.toml`. `machine` is the name of a node or of a single-machine site.
     ///
     /// # Panics
     /// If the cluster has no such machine.

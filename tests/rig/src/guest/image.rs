@@ -33,7 +33,7 @@ impl Kernel {
         Ok(Self { dir, version })
     }
 
-    /// `kexec` needs this compressed form.
+    /// The compressed kernel image, which is the form that `kexec` needs.
     pub fn bzimage_path(&self) -> PathBuf {
         self.dir.join("vmlinuz")
     }
@@ -42,7 +42,7 @@ impl Kernel {
         &self.dir
     }
 
-    /// The ELF file, which QEMU enters directly.
+    /// The uncompressed ELF kernel, which QEMU boots directly.
     pub(super) fn vmlinux_path(&self) -> PathBuf {
         self.dir.join("vmlinux")
     }
@@ -82,7 +82,7 @@ impl Image {
         self
     }
 
-    /// Adds a kernel module. The guest loads it at boot, after those that it needs.
+    /// Adds a kernel module. The guest loads it at boot, after its dependencies.
     #[must_use]
     pub fn module(mut self, name: &str) -> Self {
         self.modules.push(name.to_owned());
@@ -114,7 +114,8 @@ impl Image {
         }
         let mut init = vec![INIT_PREAMBLE.to_owned()];
         for module in kernel.resolve_modules(&self.modules)? {
-            // A module with BTF data makes the kernel parse all of its own BTF, which is slow.
+            // Strip the module's BTF type data. Loading a module that has it makes the kernel parse
+            // all of the kernel's own BTF, which is slow.
             capture_stdout(
                 Command::new("objcopy").args(["-R", ".BTF"]).arg(&module).arg(destination),
             )?;

@@ -1,13 +1,16 @@
 //! Guests: machines with a kernel of their own, under QEMU.
 //!
-//! Namespaces share the host's kernel, so they have no watchdog, no panic and no reset. A guest has
-//! all three. It runs Debian's kernel and busybox from memory, with KVM where that works and
-//! emulated otherwise. `tests/guest.sh` fetches both into the target directory on first use.
+//! Namespaces share the host's kernel, so they cannot test a watchdog, a kernel panic or a reset. A
+//! guest can. It runs Debian's kernel and busybox from memory, with KVM where that works and
+//! emulated otherwise. `tests/guest.sh` downloads the kernel and busybox into the target directory
+//! on first use.
 //!
 //! A [`GuestBuilder`] describes a guest, and [`GuestBuilder::boot`] starts it. A reset ends the
-//! [`Guest`]; booting the same plan again is its next boot. An emulated boot costs seconds of CPU
-//! time. So a test with guests has `guest` in its name, and most are ignored: `tests/run guests`
-//! runs them all. `TIERCE_CONSOLES=1` shows their consoles meanwhile.
+//! [`Guest`]. To simulate the reboot, call `boot` again on the same builder.
+//!
+//! An emulated boot costs seconds of CPU time, so most tests with guests are marked as ignored.
+//! They have `guest` in their names, and `tests/run guests` runs them all. `TIERCE_CONSOLES=1`
+//! prints the guests' consoles.
 
 mod image;
 mod running;
@@ -26,8 +29,8 @@ use crate::net::Namespace;
 const QEMU_PATH: &str = "/usr/bin/qemu-system-x86_64";
 const BRIDGE_NAME: &str = "guests";
 
-/// Some cloud machines offer `/dev/kvm` without hardware virtualization. A stock kernel hangs
-/// there.
+/// Checks the CPU flags rather than `/dev/kvm`. Some cloud machines offer that device without
+/// hardware virtualization, and a stock guest kernel hangs on it.
 fn has_virtualization() -> bool {
     let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     cpuinfo.split_whitespace().any(|flag| matches!(flag, "vmx" | "svm"))
@@ -50,13 +53,13 @@ pub const KERNEL_ARGUMENTS: &str = "console=ttyS0 quiet panic=-1 mitigations=off
     init_blk_tracer,init_kprobe_trace,ftrace_check_for_weak_functions,cubictcp_register,\
     load_system_certificate_list,crypto_kdf108_init,slab_sysfs_init,i8042_init";
 
-/// A command for [`Guest::run_detached`] that hangs the kernel. It makes the local APIC hold back
-/// every interrupt but the NMI. Half a second passes first, so that the console can still be
-/// written.
+/// A command for [`Guest::run_detached`] that hangs the kernel, by making the local APIC block
+/// every interrupt but the NMI. It first sleeps for half a second, so that pending console output
+/// gets out.
 pub const HANG_KERNEL_COMMAND: &str = "sleep 0.5; devmem 0xfee00080 32 0xf0";
 
 /// Checks for QEMU and the image tools, and reports a skipped test if one is missing.
-pub fn may_run() -> bool {
+pub fn can_run_guests() -> bool {
     tierce_tests::skip::has_root_and_programs(&[
         QEMU_PATH,
         "/usr/bin/apt-get",
@@ -86,7 +89,8 @@ impl Lan {
 
     pub fn new() -> Result<Self> {
         let namespace = Namespace::new()?;
-        // A bridge would otherwise change its address whenever a guest comes or goes.
+        // Set a fixed MAC address. A bridge otherwise takes one from its ports, and may change it
+        // when a guest is added or removed.
         namespace.run_ip(&[
             "link",
             "add",
@@ -156,8 +160,9 @@ impl GuestBuilder {
         }
     }
 
-    /// Boots this initramfs in place of the image. It must load its modules and set its address.
-    /// [`GuestBuilder::boot`] then waits for no shell: see [`Guest::wait_for_shell`].
+    /// Boots this initramfs instead of the image. The initramfs must load the kernel modules and
+    /// set the IP address itself. [`GuestBuilder::boot`] then does not wait for a shell: see
+    /// [`Guest::wait_for_shell`].
     #[must_use]
     pub fn initramfs(mut self, path: &Path) -> Self {
         self.initramfs = Some(path.to_owned());

@@ -19,10 +19,13 @@ use crate::proc::read_cpu_time;
 
 /// Runs one quoted command for each line on the second serial port. An answer is the command's
 /// output, the byte 0x1e, and a line with the exit status.
-pub const SERIAL_SHELL_SCRIPT: &str = r#"exec 3<>/dev/ttyS1; stty raw -echo <&3; printf '\0360\n' >&3
+pub const SERIAL_SHELL_SCRIPT: &str = concat!(
+    r"exec 3<>/dev/ttyS1; stty raw -echo <&3; printf '\0360\n' >&3",
+    r#"
 while IFS= read -r line <&3; do
 	eval "line=$line"; (eval "$line") </dev/null >&3 2>&3 3>&-; printf '\036%s\n' $? >&3
-done"#;
+done"#
+);
 const STATUS_SEPARATOR: u8 = 0o36;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,8 +127,8 @@ impl Guest {
         typed.ok_or_else(|| timeout_error(&self.output, line))
     }
 
-    /// Runs a shell command in a subshell, and returns what it wrote to both outputs, trimmed.
-    /// An exit status other than 0 is an error, and so is the end of the guest.
+    /// Runs a shell command in a subshell, and returns its combined stdout and stderr, trimmed.
+    /// Fails if the exit status is not 0, or if the guest does not respond.
     pub fn run(&self, command: &str) -> Result<String> {
         match self.run_with_status(command)? {
             (0, output) => Ok(output),
@@ -148,8 +151,9 @@ impl Guest {
         self.run(&format!("{program} >/dev/console 2>&1 & echo $!"))
     }
 
-    /// Sends a command that may end the guest's shell, and returns the time of sending. Does not
-    /// wait for a response, because a crash kernel keeps the guest running without a shell.
+    /// Sends a command that may crash the guest, and returns the time of sending. Does not wait for
+    /// a response: if a kdump kernel takes over, the guest keeps running but has no shell to
+    /// respond.
     pub fn run_detached(&self, command: &str) -> Result<MonoTime> {
         let mut shell = self.shell.lock().unwrap_or_else(PoisonError::into_inner);
         let (sent_at, line) =

@@ -42,7 +42,7 @@ pub enum LabResponse {
 #[serde(rename_all = "kebab-case")]
 pub enum RefusalKind {
     NotFound,
-    /// The node is powered off, or the link has no switch.
+    /// The node is powered off, or delay or loss was requested for a link that bypasses the switch.
     InvalidState,
     Failed,
 }
@@ -166,7 +166,8 @@ impl LabClient {
         let mut stream = socket_address(&self.lab_name)
             .and_then(|addr| UnixStream::connect_addr(&addr))
             .map_err(map_error())?;
-        // A power-on waits for the node's daemons to start one after another.
+        // The timeout is long, because the lab answers a power-on request only after the node's
+        // daemons have started.
         stream
             .set_read_timeout(Some(DAEMON_START_TIMEOUT + RESPONSE_TIMEOUT))
             .map_err(map_error())?;

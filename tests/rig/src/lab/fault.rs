@@ -1,9 +1,10 @@
 //! Injects and repairs faults in a lab.
 //!
-//! Cutting a plain link drops the carrier at both ends. A switched link fails silently. A power-off
-//! removes the machine's processes, its addresses and firewall rules, and its links. A frozen
-//! machine stays on the network, where only its kernel responds. Freezing uses SIGSTOP, because
-//! processes in the kernel's freezer cannot be killed and would outlive a killed lab owner.
+//! Cutting a plain link (a veth pair) drops the carrier at both ends. Cutting a switched link only
+//! discards its packets. A power-off kills the machine's processes and takes its links down, and
+//! the next power-on resets its addresses and firewall rules. A frozen machine stays on the
+//! network, where only its kernel responds. Freezing uses SIGSTOP, because processes in the
+//! kernel's freezer cannot be killed and would remain if the lab's own process were killed.
 
 use std::fmt::Write as _;
 use std::process::Command;
@@ -29,7 +30,7 @@ pub enum FaultKind {
     /// Sends SIGSTOP to all processes of a node, or to one program.
     Freeze,
     Thaw,
-    /// SIGKILL to one program of a node.
+    /// Sends SIGKILL to one program of a node.
     Kill,
     PowerOff,
     PowerOn,
@@ -100,7 +101,8 @@ impl Lab {
         pair.iter().try_for_each(|node| self.apply_partition_rules(*node))
     }
 
-    /// Packets from partitioned peers are dropped on arrival, so that the senders get no error.
+    /// Installs nftables rules on `node` that drop the packets of the peers it is partitioned from.
+    /// The packets are dropped on arrival, so that the senders get no error.
     fn apply_partition_rules(&self, node: usize) -> Result<()> {
         let peers = self.partitioned_pairs.iter().filter(|pair| pair.contains(&node));
         let peers = peers.map(|pair| pair[usize::from(pair[0] == node)]);
@@ -155,7 +157,8 @@ impl Lab {
 
     fn sync_link_state(&self, link: usize) -> Result<()> {
         let is_up = self.should_link_be_up(link);
-        if let (LinkBackend::Switched(index), Some(relay)) = (self.link_backends[link], &self.relay)
+        if let (LinkBackend::Switched(index), Some(relay)) =
+            (self.link_backends[link], &self.switched_links)
         {
             relay.update_rule(index, |rule| rule.is_cut = !is_up);
             return Ok(());
@@ -170,7 +173,7 @@ impl Lab {
             return Ok(());
         };
         self.namespaces[node].run_ip(&["link", "set", port, if is_up { "up" } else { "down" }])?;
-        // The kernel drops the routes of an interface that goes down.
+        // The kernel dropped the interface's routes when it went down, so add them again.
         if is_up { self.configure_network(node) } else { Ok(()) }
     }
 
@@ -182,10 +185,10 @@ impl Lab {
     ) -> Result<()> {
         for link in self.select_links(node, port)? {
             let (LinkBackend::Switched(index), Some(relay)) =
-                (self.link_backends[link], &self.relay)
+                (self.link_backends[link], &self.switched_links)
             else {
-                let what = self.plan.links[link].endpoints.join(" to ");
-                return Err(RigError::UnswitchedLink(what));
+                let link_name = self.plan.links[link].endpoints.join(" to ");
+                return Err(RigError::UnswitchedLink(link_name));
             };
             relay.update_rule(index, &update);
         }
@@ -208,12 +211,13 @@ impl Lab {
     }
 
     fn has_program(&self, node: usize, name: &str) -> bool {
-        self.nodes[node].startup.daemons.iter().any(|p| p.name == name)
+        self.nodes[node].boot_steps.daemons.iter().any(|p| p.name == name)
     }
 
-    /// Also reruns the node's post-start commands, which load FRR's configuration.
+    /// Kills and starts the daemon. Then reruns the node's post-start commands, because they load
+    /// FRR's configuration.
     fn restart_daemon(&mut self, node: usize, name: &str) -> Result<()> {
-        let boot_steps = self.nodes[node].startup.clone();
+        let boot_steps = self.nodes[node].boot_steps.clone();
         self.daemon_mut(node, Some(name))?.kill();
         for program in boot_steps.daemons.iter().filter(|p| p.name == name) {
             self.start_program(node, program)?;
@@ -228,7 +232,7 @@ impl Lab {
         }
         running.is_frozen = frozen;
         let signal = if frozen { Signal::SIGSTOP } else { Signal::SIGCONT };
-        // The second pass catches children forked during the first.
+        // Signal all processes twice. The second pass catches children forked during the first.
         for (pid, _) in [(); 2].iter().flat_map(|()| running.machine.processes()) {
             let _ = kill(pid, signal);
         }

@@ -5,10 +5,11 @@
 //! count packets in the same setup.
 //!
 //! A link is a veth pair. A link with delay, loss or a rate limit passes through the rig's switch
-//! instead. Neither end then loses carrier when it is cut, as with most failures between sites.
+//! instead. When such a link is cut, neither end loses carrier, as in most failures between sites.
 //!
-//! Invariants: no process or namespace outlives the lab's owner, however that exits. Missing
-//! packages and errors in the file are reported before anything is created.
+//! Invariants: no process or namespace outlives the process that owns the lab, even if it is
+//! killed. Missing packages and errors in the topology file are reported before anything is
+//! created.
 
 mod control;
 mod daemons;
@@ -63,27 +64,28 @@ struct RunningNode {
     daemons: Vec<(String, ChildProcess)>,
     is_frozen: bool,
     machine: Machine,
-    startup: BootSteps,
+    boot_steps: BootSteps,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum LinkBackend {
     Veth,
-    /// Holds the link's index in the relay.
+    /// Holds the link's index in `Lab::switched_links`.
     Switched(usize),
 }
 
 /// Dropping the lab kills its processes, and removes its network and files.
 #[derive(Debug)]
 pub struct Lab {
-    // The fields are in drop order: the client, the nodes, the network, the files.
+    // The fields are in drop order: the probe, the nodes, the network, the files.
     probe: Option<ServiceProbe>,
     nodes: Vec<RunningNode>,
-    relay: Option<SwitchedLinks>,
+    switched_links: Option<SwitchedLinks>,
     link_backends: Vec<LinkBackend>,
     /// Indexed by link. Set only by an injected cut.
     is_link_cut: Vec<bool>,
-    /// Node indices, the lower one first. Both nodes can still reach all others.
+    /// Pairs of nodes that cannot reach each other, by node index with the lower one first. Both
+    /// nodes of a pair can still reach all other nodes.
     partitioned_pairs: BTreeSet<[usize; 2]>,
     namespaces: Vec<std::sync::Arc<Namespace>>,
     plan: NetworkPlan,
@@ -100,8 +102,8 @@ impl Lab {
         let programs = Programs::locate()?;
         remove_orphaned_dirs(TEMP_DIR_LABEL);
         let dir = create_temp_dir(TEMP_DIR_LABEL)?;
-        for place in &plan.nodes {
-            let created = std::fs::create_dir(dir.path().join(&place.name));
+        for planned_node in &plan.nodes {
+            let created = std::fs::create_dir(dir.path().join(&planned_node.name));
             created.map_err(RigError::io("creating a node's directory"))?;
         }
         on_progress("cables and addresses");
@@ -111,7 +113,7 @@ impl Lab {
         let mut lab = Self {
             probe: None,
             nodes: Vec::new(),
-            relay,
+            switched_links: relay,
             is_link_cut: vec![false; backends.len()],
             partitioned_pairs: BTreeSet::new(),
             link_backends: backends,
@@ -141,8 +143,6 @@ impl Lab {
         }
         Ok(lab)
     }
-
-    // ---- accessors ----------------------------------------------------------------------------
 
     pub fn plan(&self) -> &NetworkPlan {
         &self.plan
@@ -197,55 +197,60 @@ impl Lab {
         }
     }
 
-    // ---- building -----------------------------------------------------------------------------
-
     /// Applies addresses and routes with one `ip -batch` file, which is kept for inspection.
     fn configure_network(&self, node: usize) -> Result<()> {
-        let (place, namespace) = (&self.plan.nodes[node], &self.namespaces[node]);
+        let (planned_node, namespace) = (&self.plan.nodes[node], &self.namespaces[node]);
         let mut text = String::new();
-        for port in &place.interfaces {
+        for port in &planned_node.interfaces {
             let _ = writeln!(text, "address replace {} dev {}", port.address, port.name);
         }
         for (network, hop) in self.plan.static_routes(node) {
             let _ = writeln!(text, "route replace {network} via {hop}");
         }
-        let file = self.path(&place.name).join("network");
-        let context = || RigError::io(format!("configuring the network of {}", place.name));
+        let file = self.path(&planned_node.name).join("network");
+        let context = || RigError::io(format!("configuring the network of {}", planned_node.name));
         std::fs::write(&file, text).map_err(context())?;
-        if place.config.kind == LabNodeKind::Router {
+        if planned_node.config.kind == LabNodeKind::Router {
             let forward = || std::fs::write("/proc/sys/net/ipv4/ip_forward", "1");
             namespace.run_inside(forward)?.map_err(context())?;
         }
         let result = namespace.run_ip(&["-force", "-batch", &file.display().to_string()]);
-        // Routes over a cut link fail, but `-force` has still applied all others.
-        let has_cut_link = !place.interfaces.iter().all(|p| self.should_link_be_up(p.link_index));
+        // Ignore the error if a link is cut. Adding a route over that link fails, but `-force` has
+        // still applied all other commands.
+        let has_cut_link =
+            !planned_node.interfaces.iter().all(|p| self.should_link_be_up(p.link_index));
         if has_cut_link { Ok(()) } else { result }
     }
 
     /// Must be called in the order of node indices, because it appends to `nodes`.
     fn boot_node(&mut self, node: usize) -> Result<()> {
-        let site = NodeContext {
+        let context = NodeContext {
             plan: &self.plan,
             node_index: node,
             lab_dir: self.dir.path(),
             programs: &self.programs,
         };
-        let startup = daemons::configure_node(&site)?;
+        let startup = daemons::configure_node(&context)?;
         let tool = self.programs.rig_tool_path()?;
         let machine = Machine::new(&self.plan.nodes[node].name, &tool, &self.namespaces[node])?;
-        self.nodes.push(RunningNode { daemons: Vec::new(), is_frozen: false, machine, startup });
+        self.nodes.push(RunningNode {
+            daemons: Vec::new(),
+            is_frozen: false,
+            machine,
+            boot_steps: startup,
+        });
         self.start_node_programs(node)
     }
 
     fn start_node_programs(&mut self, node: usize) -> Result<()> {
-        let place = &self.plan.nodes[node];
+        let planned_node = &self.plan.nodes[node];
         let machine = &self.nodes[node].machine;
         machine.run(shell_command(&self.prepare_resolver_mounts()?))?;
-        machine.run(shell_command(self.nodes[node].startup.setup_script))?;
-        for line in &place.config.exec {
+        machine.run(shell_command(self.nodes[node].boot_steps.setup_script))?;
+        for line in &planned_node.config.exec {
             machine.run(shell_command(line))?;
         }
-        for program in &self.nodes[node].startup.daemons.clone() {
+        for program in &self.nodes[node].boot_steps.daemons.clone() {
             self.start_program(node, program)?;
         }
         self.run_post_start_commands(node)
@@ -253,7 +258,7 @@ impl Lab {
 
     fn run_post_start_commands(&self, node: usize) -> Result<()> {
         let running = &self.nodes[node];
-        for args in &running.startup.post_start_commands {
+        for args in &running.boot_steps.post_start_commands {
             let mut command = Command::new(&args[0]);
             command.args(&args[1..]);
             running.machine.run(command)?;
@@ -356,11 +361,10 @@ impl Lab {
         )
     }
 
-    // ---- status -------------------------------------------------------------------------------
-
     pub fn status(&mut self) -> LabStatus {
-        let places = self.plan.nodes.iter().zip(&mut self.nodes);
-        let nodes = places.map(|(place, running)| node_view(place, running)).collect();
+        let planned_nodes = self.plan.nodes.iter().zip(&mut self.nodes);
+        let nodes =
+            planned_nodes.map(|(planned_node, running)| node_view(planned_node, running)).collect();
         LabStatus {
             name: self.plan.name.clone(),
             directory: self.dir.path().display().to_string(),
@@ -376,7 +380,7 @@ impl Lab {
     }
 
     fn link_view(&self, link: usize) -> LinkView {
-        let relay = self.relay.as_ref();
+        let relay = self.switched_links.as_ref();
         let switched = match self.link_backends[link] {
             LinkBackend::Switched(n) => relay.map(|r| (r.rule(n), r.traffic(n))),
             LinkBackend::Veth => None,
@@ -418,7 +422,7 @@ impl Lab {
     }
 }
 
-fn node_view(place: &PlannedNode, running: &mut RunningNode) -> NodeView {
+fn node_view(planned_node: &PlannedNode, running: &mut RunningNode) -> NodeView {
     let (mut ended, mut alive) = (Vec::new(), Vec::new());
     for (name, process) in &mut running.daemons {
         let list = if process.exit_status().is_some() { &mut ended } else { &mut alive };
@@ -430,10 +434,14 @@ fn node_view(place: &PlannedNode, running: &mut RunningNode) -> NodeView {
         (true, false) => "on",
     };
     NodeView {
-        name: place.name.clone(),
-        kind: place.config.kind.as_str().to_owned(),
+        name: planned_node.name.clone(),
+        kind: planned_node.config.kind.as_str().to_owned(),
         state: state.to_owned(),
-        addresses: place.interfaces.iter().map(|p| format!("{} {}", p.name, p.address)).collect(),
+        addresses: planned_node
+            .interfaces
+            .iter()
+            .map(|p| format!("{} {}", p.name, p.address))
+            .collect(),
         init_pid: running.machine.init_pid().map(nix::unistd::Pid::as_raw),
         running_daemons: alive,
         exited_daemons: ended,
@@ -446,7 +454,8 @@ fn shell_command(line: &str) -> Command {
     command
 }
 
-/// Creates a veth pair for each plain link. All links with a rule share one relay.
+/// Creates a veth pair for each plain link. All links that need the switch share one
+/// `SwitchedLinks`.
 fn create_links(
     plan: &NetworkPlan,
     namespaces: &[std::sync::Arc<Namespace>],

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::topology::{LabLinkConfig, LabNodeConfig, LabNodeKind, Service, Topology};
 
-/// The default for routers. Sites are numbered consecutively after it.
+/// The default AS number of all routers. The sites' default AS numbers count up from the next one.
 const ROUTER_ASN: u32 = 65_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

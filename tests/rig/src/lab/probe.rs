@@ -18,7 +18,7 @@ use tierce_tests::wait::poll_until;
 
 use crate::clock::MonoTime;
 use crate::error::{Result, RigError};
-use crate::limits::{MAX_REPLIES, SWITCH_PRIORITY};
+use crate::limits::{MAX_PROBE_REPLIES, NETWORK_THREAD_PRIORITY};
 use crate::multicall::responder::{ProbeResponse, probe_over_http};
 use crate::net::Namespace;
 use crate::proc::set_realtime_priority;
@@ -99,7 +99,8 @@ impl ServiceProbe {
         Ok(probe)
     }
 
-    /// Opens a new connection for each request.
+    /// Sends at most one HTTP request per `interval` from inside `namespace`, each on a new
+    /// connection.
     pub fn start_http(
         namespace: &Namespace,
         service: SocketAddrV4,
@@ -133,7 +134,7 @@ impl ServiceProbe {
 
     fn spawn_thread(&mut self, name: &str, work: impl FnOnce() + Send + 'static) -> Result<()> {
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-            set_realtime_priority(SWITCH_PRIORITY);
+            set_realtime_priority(NETWORK_THREAD_PRIORITY);
             work();
         });
         self.threads.push(thread.map_err(RigError::io("starting a probe thread"))?);
@@ -144,7 +145,8 @@ impl ServiceProbe {
         self.requests_sent.load(Ordering::Relaxed)
     }
 
-    /// Oldest first. Only the newest `MAX_REPLIES` are kept.
+    /// Returns the replies received after `from`, oldest first. The probe keeps only its newest
+    /// `MAX_PROBE_REPLIES` replies.
     pub fn replies_since(&self, from: MonoTime) -> Vec<ProbeReply> {
         let replies = lock_replies(&self.replies);
         let first = replies.partition_point(|r| r.received_at <= from);
@@ -188,7 +190,8 @@ fn receive_reply(socket: &UdpSocket, replies: &Mutex<VecDeque<ProbeReply>>) {
     let len = match socket.recv_from(&mut bytes) {
         Ok((len, _)) => len,
         Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => return,
-        // An ICMP error about an undeliverable datagram.
+        // Other errors, such as an ICMP error about an undeliverable datagram, also just mean that
+        // there is no reply.
         Err(_) => return,
     };
     let received_at = MonoTime::now();
@@ -208,7 +211,7 @@ fn record_reply(
         Some(last) if *last.site == *response.site => Arc::clone(&last.site),
         _ => response.site.into(),
     };
-    if replies.len() >= MAX_REPLIES {
+    if replies.len() >= MAX_PROBE_REPLIES {
         replies.pop_front();
     }
     replies.push_back(ProbeReply {
@@ -219,7 +222,8 @@ fn record_reply(
     });
 }
 
-/// A handover is a higher term at a different site. Replies are ordered by their time of sending.
+/// Sorts the replies by their time of sending, and reports a handover wherever a different site
+/// replies with a higher term.
 pub fn find_handovers(replies: &[ProbeReply]) -> Vec<Handover> {
     let mut sorted: Vec<&ProbeReply> = replies.iter().collect();
     sorted.sort_by_key(|r| r.sent_at);

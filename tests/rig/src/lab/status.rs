@@ -48,7 +48,8 @@ pub struct LinkView {
     /// Upper bound of a random extra delay.
     pub jitter_ms: f64,
     pub loss_percent: f64,
-    /// `None` for a link without a switch.
+    /// Packets sent in both directions, including dropped ones. `None` for a link without a switch,
+    /// because only the switch counts packets.
     pub packets: Option<u64>,
     /// Packets that the switch discarded. `None` for a link without a switch.
     pub dropped: Option<u64>,

@@ -42,7 +42,7 @@ pub enum LabNodeKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DaemonKind {
-    /// zebra and bgpd (and ospfd).
+    /// FRRouting's daemons zebra and bgpd, plus ospfd and bfdd if the node needs them.
     Frr,
     Bird,
     Bind,
@@ -50,7 +50,7 @@ pub enum DaemonKind {
 }
 
 impl LabNodeKind {
-    /// The default comes first.
+    /// The first daemon in the result is the default for this kind of node.
     fn supported_daemons(self) -> &'static [DaemonKind] {
         match self {
             Self::Router => &[DaemonKind::Frr, DaemonKind::Bird],
@@ -93,9 +93,10 @@ pub struct Topology {
 pub struct Service {
     pub address: Ipv4Addr,
     pub port: u16,
-    /// Also the service's host name in the lab's zone.
+    /// The ticket's name, which is also the service's host name in the lab's DNS zone.
     pub ticket: String,
-    /// The store that follows the ticket. Only a drill adds one.
+    /// A replicated data store whose primary follows the ticket. Only a drill sets this; the
+    /// topology file cannot.
     #[serde(skip)]
     pub store: Option<ServiceStore>,
 }
@@ -129,7 +130,8 @@ pub struct LabNodeConfig {
     /// Routers only: also runs OSPF on the links (area 0, point-to-point).
     #[serde(default)]
     pub ospf: bool,
-    /// Routers only. Three missed packets take a BGP neighbour down. Zero disables BFD.
+    /// The interval between BFD packets, for routers only. Three missed packets take a BGP
+    /// neighbour down. Zero disables BFD.
     #[serde(default, deserialize_with = "deserialize_duration")]
     #[serde(rename = "bfd")]
     pub bfd_interval: Duration,
@@ -149,20 +151,21 @@ impl LabNodeConfig {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct LabLinkConfig {
-    /// `["node:interface", "node:interface"]`.
+    /// The two ends of the link, each in the form `node:interface`.
     pub endpoints: [String; 2],
     /// One address per endpoint, such as `10.0.0.1/30`. Assigned automatically by default.
     pub addresses: Option<[String; 2]>,
-    /// Applies to each direction separately.
+    /// One-way delay, which applies to both directions.
     #[serde(default, deserialize_with = "deserialize_duration")]
     pub delay: Duration,
     /// Upper bound of a random extra delay.
     #[serde(default, deserialize_with = "deserialize_duration")]
     pub jitter: Duration,
-    /// Probability from 0 to 1. The file gives a percentage, such as `1%`.
+    /// Probability of packet loss, from 0 to 1. The topology file gives a percentage, such as `1%`.
     #[serde(default, deserialize_with = "deserialize_percentage")]
     pub loss: f64,
-    /// Bytes per second. The file gives bits per second, such as `10mbit`.
+    /// Bandwidth limit in bytes per second. The topology file gives bits per second, such as
+    /// `10mbit`.
     #[serde(default, deserialize_with = "deserialize_rate")]
     pub rate: Option<u32>,
     /// Puts a switch between the ends, so that neither sees a loss of carrier, and delay and loss
@@ -219,7 +222,7 @@ fn deserialize_rate<'de, D: Deserializer<'de>>(d: D) -> std::result::Result<Opti
 }
 
 impl Topology {
-    /// Reads a file; paths in it are relative to its own directory.
+    /// Reads and validates a topology file. Paths in the file are relative to its directory.
     pub fn load(path: &Path) -> Result<Self> {
         let map_error = || RigError::io(format!("reading {}", path.display()));
         let size = std::fs::metadata(path).map_err(map_error())?.len();
@@ -233,7 +236,7 @@ impl Topology {
         Self::parse(&std::fs::read_to_string(path).map_err(map_error())?, path)
     }
 
-    /// The built-in lab: a client, two sites with an arbitrator, a router, two authorities.
+    /// The built-in lab: a client, two sites with an arbitrator, a router, two name servers.
     pub fn built_in() -> Result<Self> {
         Self::parse(DEFAULT_TOPOLOGY, Path::new("two-sites.toml"))
     }
@@ -396,8 +399,8 @@ fn is_valid_name(name: &str) -> bool {
 }
 
 fn format_daemon_choices(daemons: &[DaemonKind]) -> String {
-    let word = |d: &DaemonKind| format!("{d:?}").to_lowercase();
-    format!("choose {}", daemons.iter().map(word).collect::<Vec<_>>().join(" or "))
+    let daemon_name = |d: &DaemonKind| format!("{d:?}").to_lowercase();
+    format!("choose {}", daemons.iter().map(daemon_name).collect::<Vec<_>>().join(" or "))
 }
 
 fn line_number_at(text: &str, offset: usize) -> usize {

@@ -4,8 +4,8 @@
 //! The responder takes the timestamp, so overlap detection depends neither on path latency nor on
 //! the client's scheduling.
 //!
-//! The sockets use `IP_FREEBIND`, because the service address is added only when the endpoint
-//! opens.
+//! The sockets use `IP_FREEBIND`, because the service address may not exist yet when they are
+//! bound. Tierce adds the address only when it opens the endpoint.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Write as _};
@@ -18,11 +18,12 @@ use serde::{Deserialize, Serialize};
 use socket2::{Domain, Socket, Type};
 
 use crate::clock::MonoTime;
-use crate::limits::SWITCH_PRIORITY;
+use crate::limits::NETWORK_THREAD_PRIORITY;
 use crate::proc::set_realtime_priority;
 use crate::witness::path_with_suffix;
 
-/// Three big-endian `u64`s: sequence number, timestamp and term. The site name follows.
+/// A UDP response starts with three big-endian `u64`s: sequence number, timestamp and term. The
+/// site name follows.
 const HEADER_BYTES: usize = 24;
 const MAX_SITE_NAME_BYTES: usize = 40;
 const TERM_FILE_DIGITS: usize = 20;
@@ -89,13 +90,13 @@ pub(super) fn spawn_responders(at: &str, site: &str, term: u64, log: &Path) -> s
     )?;
     let (term, site) = (File::open(path_with_suffix(log, ".term"))?, site.to_owned());
     std::thread::Builder::new().name("answers".to_owned()).spawn(move || {
-        set_realtime_priority(SWITCH_PRIORITY);
+        set_realtime_priority(NETWORK_THREAD_PRIORITY);
         let mut bytes = [0; 8];
         loop {
             let Ok((8, from)) = socket.recv_from(&mut bytes) else { continue };
             let number = u64::from_be_bytes(bytes);
             let (term, at) = (read_term(&term), MonoTime::now());
-            // Sending fails while the gate is closed.
+            // Ignore errors, because sending fails while the gate blocks the service address.
             let _ = socket.send_to(
                 &ProbeResponse { sequence: number, sent_at: at, term, site: site.clone() }.encode(),
                 from,
@@ -150,7 +151,8 @@ pub(crate) fn probe_over_http(service: SocketAddrV4) -> std::io::Result<ProbeRes
     Ok(serde_json::from_str(body)?)
 }
 
-/// Overwrites the file with one fixed-width write, because the responders read it concurrently.
+/// Stores `term` in `<log>.term`. It uses one fixed-width write and no truncation, because the
+/// responder threads read that file concurrently.
 pub(crate) fn write_term(log: &Path, term: u64) -> std::io::Result<()> {
     let options = OpenOptions::new().write(true).create(true).truncate(false).clone();
     options

@@ -7,12 +7,13 @@
 //! | file | content |
 //! |---|---|
 //! | `LOG` | `start|stop BEGAN ENDED PID`, nanoseconds of CLOCK_MONOTONIC |
-//! | `LOG.stop` | input: an injected [`Stop`] fault; such a stop is logged as `odd-stop` |
+//! | `LOG.stop` | input: an injected [`StopBehavior`]; such a stop is logged as `odd-stop` |
 //! | `LOG.broken` | input: while it exists, starts fail, as do monitors of a running service |
-//! | `LOG.BEGAN.life` | `FIRST LAST\n`, twenty digits each |
+//! | `LOG.BEGAN.life` | `FIRST LAST\n`, first and last heartbeat time, twenty digits each |
 //!
-//! With the parameters `shared` and `site`, the service also writes to that store under its term.
-//! With `answer`, a socket address, it responds to probes there (see `responder`).
+//! If the parameter `shared` names the socket of a fenced store, the service also sends writes to
+//! it, tagged with the parameter `site` and its term. If `answer` is a socket address, the service
+//! responds to probes there (see `responder`).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read as _, Write as _};

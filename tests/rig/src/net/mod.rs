@@ -1,8 +1,8 @@
 //! A simulated network: one namespace and TUN device per machine, joined by a userspace switch.
 //!
-//! netem is not available on every test host, and a measured product must not accidentally share
-//! kernel queues with its peer. The switch thread therefore reads every packet and applies the rule
-//! for its direction.
+//! The switch thread reads every packet and applies the rule for its direction. The kernel's netem
+//! is not used, because some test hosts lack it, and because the daemons being measured must not
+//! accidentally share kernel queues.
 
 mod namespace;
 mod packet;
@@ -52,7 +52,7 @@ impl VirtualNetwork {
         Ok(Self { namespaces, switch })
     }
 
-    /// Machine 0 has 10.77.0.1.
+    /// Addresses count up from 10.77.0.1, which belongs to machine 0.
     pub fn address(machine: usize) -> Ipv4Addr {
         Ipv4Addr::new(10, 77, 0, u8::try_from(machine + 1).unwrap_or(u8::MAX))
     }

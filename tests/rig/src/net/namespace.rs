@@ -1,4 +1,5 @@
-//! Anonymous network namespaces, which the kernel frees with their last process and descriptor.
+//! Anonymous network namespaces. The kernel frees one when no process or file descriptor refers to
+//! it any more.
 
 use std::fs::{File, OpenOptions};
 use std::net::Ipv4Addr;

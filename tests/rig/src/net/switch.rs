@@ -25,7 +25,8 @@ use super::rule::{LinkRule, RecordedPacket, TrafficCounters};
 use crate::clock::MonoTime;
 use crate::error::{Result, RigError};
 use crate::limits::{
-    MAX_PACKET_BYTES, MAX_PACKETS_IN_FLIGHT, MAX_QUEUE_DELAY, MAX_RECORDED_PACKETS, SWITCH_PRIORITY,
+    MAX_PACKET_BYTES, MAX_PACKETS_IN_FLIGHT, MAX_QUEUE_DELAY, MAX_RECORDED_PACKETS,
+    NETWORK_THREAD_PRIORITY,
 };
 use crate::proc::set_realtime_priority;
 
@@ -72,7 +73,8 @@ impl SwitchState {
 pub struct Switch {
     state: Arc<Mutex<SwitchState>>,
     shutdown_event: Arc<EventFd>,
-    /// Duplicates of the ports' descriptors, for `inject`.
+    /// Duplicates of the ports' file descriptors. `inject` needs them, because the forwarding
+    /// thread owns the originals.
     devices: Vec<File>,
     thread: Option<JoinHandle<()>>,
 }
@@ -116,7 +118,7 @@ impl Switch {
             epoll,
         };
         let thread = std::thread::Builder::new().name("switch".to_owned()).spawn(move || {
-            set_realtime_priority(SWITCH_PRIORITY);
+            set_realtime_priority(NETWORK_THREAD_PRIORITY);
             forwarder.run();
         });
         let thread = Some(thread.map_err(RigError::io("starting the switch"))?);
@@ -338,7 +340,8 @@ impl Forwarder {
 
     fn arm_timer(&self) {
         let Some(Reverse(first)) = self.queue.peek() else { return };
-        // An absolute time that has passed fires at once; zero would disarm.
+        // An absolute time in the past fires at once, but zero would disarm the timer, so use at
+        // least 1 ns.
         let at = TimeSpec::from_duration(Duration::from_nanos(first.due_at.0.max(1)));
         let flags = TimerSetTimeFlags::TFD_TIMER_ABSTIME;
         let _ = self.timer.set(Expiration::OneShot(at), flags);

@@ -1,6 +1,7 @@
 //! A small SMB 2.1 client (MS-SMB2): it logs in anonymously, opens a file, and writes to it.
 //!
-//! A measurement needs the time of each request and its own timeouts. smbclient gives neither.
+//! smbclient is not used, because measurements must time each request and choose their own
+//! timeouts.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
@@ -17,7 +18,7 @@ const HEADER_BYTES: usize = 64;
 const STATUS_PENDING: u32 = 0x103;
 const STATUS_MORE_PROCESSING_REQUIRED: u32 = 0xC000_0016;
 const STATUS_SHARING_VIOLATION: u32 = 0xC000_0043;
-/// NTLM's flags: Unicode, NTLM, anonymous.
+/// The NTLM negotiate flags for Unicode (0x1), NTLM (0x200) and anonymous login (0x800).
 const NTLM_ANONYMOUS_FLAGS: u64 = 0xA01;
 
 /// The connection belongs to the network namespace of the thread that opened it.
@@ -32,8 +33,8 @@ pub struct SmbClient {
 #[derive(Clone, Debug)]
 pub struct SmbFileId(Vec<u8>);
 
-/// Writes little-endian values into `len` zero bytes. The offsets must ascend, because each value
-/// overwrites eight bytes.
+/// Returns `len` bytes that hold each `(offset, value)` in little-endian order and are zero
+/// elsewhere. The offsets must ascend, because each value overwrites eight bytes.
 fn pack_fields(len: usize, fields: &[(usize, u64)]) -> Vec<u8> {
     let mut buffer = vec![0; len + 8];
     for (offset, value) in fields {

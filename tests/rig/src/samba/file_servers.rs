@@ -21,7 +21,7 @@ const PUBLIC_INTERFACE: &str = "pub0";
 #[derive(Debug)]
 pub struct FileServers {
     client_namespace: Namespace,
-    pinned_namespaces: Vec<Namespace>,
+    static_arp_namespaces: Vec<Namespace>,
     dir: TempDir,
 }
 
@@ -46,7 +46,7 @@ impl FileServers {
         clients.run_ip(&["address", "add", "10.8.0.254/24", "dev", "br0"])?;
         let mut servers = Self {
             client_namespace: clients,
-            pinned_namespaces: Vec::new(),
+            static_arp_namespaces: Vec::new(),
             dir: create_temp_dir("samba-")?,
         };
         for n in 0..machines {
@@ -73,7 +73,7 @@ impl FileServers {
                     PUBLIC_INTERFACE,
                 ])?;
             }
-            servers.pinned_namespaces.push(pinned);
+            servers.static_arp_namespaces.push(pinned);
         }
         Ok(servers)
     }
@@ -117,8 +117,8 @@ impl FileServers {
 
     /// Static ARP entries in this namespace point every public address at machine `n`. This models
     /// a client with a stale ARP cache.
-    pub fn pinned_namespace(&self, n: usize) -> &Namespace {
-        &self.pinned_namespaces[n]
+    pub fn static_arp_namespace(&self, n: usize) -> &Namespace {
+        &self.static_arp_namespaces[n]
     }
 
     /// Visible to all machines. The subdirectory `data` backs the SMB share.
@@ -141,7 +141,7 @@ impl FileServers {
         for file in ["functions", "notify.sh"] {
             fs::copy(Path::new("/etc/ctdb").join(file), ctdb.join(file))?;
         }
-        // Tierce's agent starts smbd itself.
+        // Under Tierce, omit CTDB's script for smbd, because the resource agent starts smbd itself.
         let smbd = (setup != CtdbSetup::Tierce).then_some("50.samba");
         for script in ["00.ctdb", "10.interface"].into_iter().chain(smbd) {
             let script = format!("events/legacy/{script}.script");

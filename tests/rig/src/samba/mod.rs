@@ -1,7 +1,8 @@
-//! Clustered Samba: three unmodified ctdbd and smbd, each on a machine with a BMC.
+//! Clustered Samba on three machines, each with a BMC and an unmodified ctdbd and smbd.
 //!
 //! CTDB runs by itself with a lock file, or as a resource of three Tierce nodes. The nodes talk
-//! over the rig's switch. Clients have a bridge, because public addresses need ARP.
+//! over the rig's switch. Clients connect over a separate Ethernet bridge, because moving CTDB's
+//! public addresses relies on ARP.
 
 mod client;
 mod file_servers;
@@ -40,11 +41,11 @@ pub const HEALTHY_TIMEOUT: Duration = Duration::from_mins(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CtdbSetup {
-    /// CTDB alone, with a lock file and its default times.
+    /// CTDB alone, with a lock file and its default timeouts.
     Stock,
     /// Like `Stock`, with `KeepaliveInterval=1`, `KeepaliveLimit=3` and `leader timeout = 2`.
     Tuned,
-    /// A site of Tierce with `ocf:tierce:ctdb` and fence devices.
+    /// CTDB runs as the resource `ocf:tierce:ctdb` in a Tierce site that has fence devices.
     Tierce,
 }
 
@@ -55,7 +56,7 @@ pub enum SignalTarget {
     /// All of CTDB, and smbd.
     Samba,
     TierceNode,
-    /// Includes Tierce's guard. The machine's kernel keeps responding.
+    /// Every process except init, including Tierce's guard. The machine's kernel keeps responding.
     All,
 }
 
@@ -82,8 +83,8 @@ impl SambaCluster {
         Ok(samba)
     }
 
-    /// Boots the machines. Tierce's nodes get this token timeout, or the default, and have no
-    /// resources yet.
+    /// Boots the machines without waiting for CTDB. With `CtdbSetup::Tierce`, the nodes have no
+    /// resources yet, and `token_ms` overrides the ring's default token timeout.
     pub fn boot(setup: CtdbSetup, token_ms: Option<u64>) -> Result<Self> {
         let file_servers = Arc::new(FileServers::new(setup, NODES_PER_SITE)?);
         let mut daemon = "exec ctdbd".to_owned();
@@ -136,8 +137,9 @@ impl SambaCluster {
         &self.cluster.nodes[n]
     }
 
-    /// Runs `line` in the node's directory, with the node's commands in `PATH`. The BMC cannot
-    /// switch the power meanwhile.
+    /// Runs `line` in the directory of node `n`, with its `commands` subdirectory in `PATH`, and
+    /// returns stdout. The call holds the machine's lock, so the BMC cannot switch the power
+    /// meanwhile.
     pub fn run_shell(&self, n: usize, line: &str) -> Result<String> {
         let mut shell = Command::new("sh");
         shell.args(["-c", &format!("cd \"$0\"; PATH=$0/commands:$PATH; {line}")]);

@@ -27,7 +27,7 @@ impl AddressPinger {
         };
         let socket = |n| {
             file_servers
-                .pinned_namespace(n)
+                .static_arp_namespace(n)
                 .run_inside(open)?
                 .map_err(RigError::io("a ping socket"))
         };
@@ -57,7 +57,8 @@ impl AddressPinger {
         holders
     }
 
-    /// Only `detect_duplicate_address` updates this.
+    /// For each public address, the machines that replied in the latest `detect_duplicate_address`
+    /// call. `find_holders` does not update the result.
     pub fn last_holders(&self) -> &[Vec<usize>; NODES_PER_SITE] {
         &self.last_holders
     }

@@ -9,7 +9,8 @@ use crate::cluster::{BmcCluster, fence_devices_xml};
 use crate::limits::CLUSTER_FORMATION_TIMEOUT;
 use crate::{Result, RigError};
 
-/// Acknowledged writes are durable, and a replica notices a silent primary within five seconds.
+/// These settings make acknowledged writes durable, and let a replica notice a silent primary
+/// within five seconds.
 const REDIS_CONFIG: &str = "port 6379\nbind 0.0.0.0\nprotected-mode no\ndir /run/data\nsave \"\"\n\
                      appendonly yes\nappendfsync always\nrepl-timeout 5\n\
                      repl-ping-replica-period 1\n";
@@ -18,7 +19,7 @@ impl MultiNodeRig {
     /// Waits for all nodes of the site, then adds fence devices, `resources` and `constraints`.
     pub fn configure_cib(&self, site: usize, resources: &str, constraints: &str) -> Result<()> {
         let first = site_machines(site).start;
-        if self.manager == ClusterStack::Pacemaker {
+        if self.cluster_stack == ClusterStack::Pacemaker {
             return self.configure_pacemaker_cib(site, resources, constraints);
         }
         let (file, description) =
@@ -67,7 +68,7 @@ impl MultiNodeRig {
         resources: &str,
         constraints: &str,
     ) -> Result<()> {
-        let nodes = self.manager.node_indices(site);
+        let nodes = self.cluster_stack.node_indices(site);
         let first = nodes.start;
         let devices = fence_devices_xml(nodes.clone(), BMC_HOST_INDEX, "fence_ipmilan");
         let sections = [
@@ -128,9 +129,10 @@ impl MultiNodeRig {
     /// Returns a witness resource and the constraint that ties it to `ticket`.
     pub fn witness_xml(&self, ticket: &str) -> (String, String) {
         let log = self.witness(ticket).log_path().display().to_string();
-        let (provider, agent) = match self.manager {
+        let (provider, agent) = match self.cluster_stack {
             ClusterStack::Tierce => ("rig", "witness"),
-            ClusterStack::Pacemaker => ("heartbeat", "anything"), // see `pacemaker::install_witness_agent`
+            // `pacemaker::install_witness_agent` replaces this resource agent with the witness.
+            ClusterStack::Pacemaker => ("heartbeat", "anything"),
         };
         let resource = format!(
             r#"<primitive id="{ticket}" class="ocf" provider="{provider}" type="{agent}">

@@ -44,7 +44,8 @@ tail -f -s 0.05 /run/tierce/sysrq | ([ -n \"$(head -c 1)\" ] && \
 [ -e booted ] && sleep \"$2\"; touch booted
 while :; do \"$0/tierce-agent\" run --config agent.toml; sleep 0.2; done >> agent.log 2>&1";
 
-/// A symlink in each machine's directory, which an upgrade replaces.
+/// The name of the symlink, in each machine's directory, to the binaries that the machine runs. An
+/// upgrade replaces the link.
 const PROGRAMS_LINK: &str = "programs";
 
 /// Dropping the rig stops all its processes.
@@ -59,7 +60,7 @@ pub struct MultiNodeRig {
     dir: TempDir,
     programs: Programs,
     builder: ClusterBuilder,
-    manager: ClusterStack,
+    cluster_stack: ClusterStack,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -82,20 +83,20 @@ impl ClusterStack {
 
 #[derive(Clone, Debug, Default)]
 pub struct MultiNodeOptions {
-    pub manager: ClusterStack,
+    pub cluster_stack: ClusterStack,
     pub tickets: Vec<String>,
     /// Gives the first node of each site two votes, as many as the others together. The arbitrator
     /// breaks the tie.
     pub allows_even_split: bool,
-    /// A takeover needs proof that the lost site's machines are off. Each site gets fence devices
-    /// for the other.
+    /// If true, a takeover needs proof that the lost site's machines are off. Each site gets fence
+    /// devices for the other site's machines.
     pub requires_fencing: bool,
     /// Gives each machine a disk that a test can fill. Requires a private mount namespace.
     pub has_private_disks: bool,
-    /// The tickets are then manual, with the loss policy `freeze`.
+    /// If true, no arbitrator runs, and the tickets are manual with the loss policy `freeze`.
     pub omits_arbitrator: bool,
     pub timing_profile: String,
-    /// Does not apply to a machine's first boot.
+    /// How long a rebooted machine waits before it starts the agent. The first boot has no delay.
     pub boot_delay_secs: u32,
     pub network_seed: u64,
     /// If set, all members start with the binaries in this directory.
@@ -114,7 +115,7 @@ impl MultiNodeOptions {
             votes: if self.allows_even_split && n.is_multiple_of(NODES_PER_SITE) { 2 } else { 1 },
             bmc_address: self.requires_fencing.then(|| bmc_address(BMC_HOST_INDEX, n)),
         };
-        let kind = if self.manager == ClusterStack::Tierce {
+        let kind = if self.cluster_stack == ClusterStack::Tierce {
             builder = builder.private_ocf_root();
             MemberKind::NativeCluster
         } else {
@@ -122,7 +123,8 @@ impl MultiNodeOptions {
             MemberKind::Pacemaker
         };
         for (site, name) in MEMBER_NAMES.iter().enumerate().take(2) {
-            let addresses: Vec<_> = self.manager.node_indices(site).map(machine_address).collect();
+            let addresses: Vec<_> =
+                self.cluster_stack.node_indices(site).map(machine_address).collect();
             builder =
                 builder.member(name, kind(site_machines(site).map(node).collect()), &addresses);
         }
@@ -181,13 +183,13 @@ impl MultiNodeRig {
         );
         let arbitrator = (!options.omits_arbitrator)
             .then(|| arbitrator_machine.start_process("arbitrator", command()?, &log));
-        let (arbitrator, manager) = (arbitrator.transpose()?, options.manager);
-        if options.manager == ClusterStack::Pacemaker {
+        let (arbitrator, manager) = (arbitrator.transpose()?, options.cluster_stack);
+        if options.cluster_stack == ClusterStack::Pacemaker {
             for (site, name) in MEMBER_NAMES.iter().enumerate().take(2) {
                 let directory_path = dir.path().join(format!("corosync-{name}"));
                 pacemaker::write_corosync_config(
                     &directory_path,
-                    options.manager.node_indices(site),
+                    options.cluster_stack.node_indices(site),
                 )?;
                 pacemaker::install_witness_agent(&directory_path, &tool)?;
             }
@@ -198,8 +200,8 @@ impl MultiNodeRig {
                 (dir.path().join(BmcCluster::node_name(n)), options.boot_delay_secs);
             let corosync =
                 dir.path().join(format!("corosync-{}", MEMBER_NAMES[n / NODES_PER_SITE]));
-            let is_tierce = options.manager == ClusterStack::Tierce;
-            let is_spare = !options.manager.node_indices(n / NODES_PER_SITE).contains(&n);
+            let is_tierce = options.cluster_stack == ClusterStack::Tierce;
+            let is_spare = !options.cluster_stack.node_indices(n / NODES_PER_SITE).contains(&n);
             Bmc::new(
                 machine,
                 net.namespace(BMC_HOST_INDEX),
@@ -226,7 +228,7 @@ impl MultiNodeRig {
             dir,
             programs,
             builder,
-            manager,
+            cluster_stack: manager,
         })
     }
 
@@ -302,7 +304,7 @@ impl MultiNodeRig {
         self.shared_path(&BmcCluster::node_name(n)).join(name).display().to_string()
     }
 
-    /// The file that `tierce-site-node ask` expects.
+    /// The node's config file, which `tierce-site-node ask` takes as its first argument.
     pub fn node_config_path(&self, n: usize) -> String {
         self.machine_path(n, "agent/node.toml")
     }
@@ -347,7 +349,8 @@ impl MultiNodeRig {
     }
 }
 
-/// Swaps the symlink atomically. Running processes keep their old binaries.
+/// Atomically points the `PROGRAMS_LINK` symlink in `dir` at `programs`. Running processes keep
+/// their old binaries.
 fn link_programs(programs: &Programs, dir: &Path) -> Result<()> {
     let (new, map_error) = (dir.join("programs.new"), || RigError::io("installing programs"));
     std::os::unix::fs::symlink(&programs.dir, &new).map_err(map_error())?;

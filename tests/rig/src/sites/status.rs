@@ -19,8 +19,8 @@ impl MultiNodeRig {
     /// True if the node is in a quorate ring with all nodes of its site and has synchronized the
     /// CIB. Under Pacemaker, all nodes must be online, and the spare machine always passes.
     pub fn is_fully_joined(&self, n: usize) -> bool {
-        if self.manager == ClusterStack::Pacemaker {
-            let nodes = self.manager.node_indices(n / NODES_PER_SITE);
+        if self.cluster_stack == ClusterStack::Pacemaker {
+            let nodes = self.cluster_stack.node_indices(n / NODES_PER_SITE);
             let status = nodes.contains(&n).then(|| self.run_shell(n, "crm_mon -1")).flatten();
             let online =
                 status.as_deref().and_then(|text| text.lines().find(|l| l.contains("Online:")));
@@ -40,17 +40,19 @@ impl MultiNodeRig {
         tierce_rpc::blocking::call(&socket, GetState, timeout).ok()
     }
 
-    /// Returns the machine's index and the agent's status, if the agent reports that it takes part.
+    /// Returns the machine index and the status of the site's active agent. Returns `None` unless
+    /// that agent reports `Participation::Active`.
     pub fn find_active_agent(&self, site: usize) -> Option<(usize, StatusView)> {
-        site_machines(site).filter(|n| self.is_active_node(*n)).find_map(|n| {
+        site_machines(site).filter(|n| self.runs_active_agent(*n)).find_map(|n| {
             let status = self.call_agent(n, &GetStatus { linear: false })?.ok()?;
             (status.participation == Participation::Active).then_some((n, status))
         })
     }
 
-    /// Agents on the other nodes only forward requests to the active one.
-    fn is_active_node(&self, n: usize) -> bool {
-        if self.manager == ClusterStack::Pacemaker {
+    /// True if node `n` runs its site's active agent. The agents on the other nodes only forward
+    /// requests to that agent.
+    fn runs_active_agent(&self, n: usize) -> bool {
+        if self.cluster_stack == ClusterStack::Pacemaker {
             return n.is_multiple_of(NODES_PER_SITE);
         }
         let state = self.node_state(n, Duration::from_secs(2));
@@ -67,7 +69,7 @@ impl MultiNodeRig {
         call_control_socket(&socket, request, RESPONSE_TIMEOUT).ok()
     }
 
-    /// As reported by the site's active agent.
+    /// Returns the ticket as the site's active agent reports it.
     pub fn ticket_view(&self, site: usize, name: &str) -> Option<TicketView> {
         let (_, status) = self.find_active_agent(site)?;
         status.tickets.into_iter().find(|ticket| ticket.name == name)

@@ -14,7 +14,8 @@ use crate::clock::MonoTime;
 use crate::error::{Result, RigError};
 use crate::limits::{CLUSTER_FORMATION_TIMEOUT, RESPONSE_TIMEOUT};
 
-/// Added to T, so that a restarted voter has certainly left its quarantine (R2).
+/// After a restart, a voter is in quarantine for the promise duration T and does not vote to fence
+/// a session (rule R2). The rig waits this much longer, to be sure that the quarantine is over.
 const QUARANTINE_MARGIN: Duration = Duration::from_millis(300);
 
 /// The outer error is a transport failure or timeout. The inner error is the daemon's refusal.
@@ -74,7 +75,8 @@ impl TwoSiteRig {
         self.execute_request(site, &ControlOp::Grant { name, to, wait_ms })
     }
 
-    /// Sends the request to the other site. Returns the term once the resources run at `to`.
+    /// Sends the request to the site that is not `to`. Returns the term once the resources run at
+    /// `to`.
     pub fn move_ticket(&self, ticket: &str, to: usize) -> Result<u64> {
         let wait_ms = RESPONSE_TIMEOUT.as_millis() as u64;
         let (name, note) = (ticket.to_owned(), "the rig".to_owned());
@@ -90,7 +92,8 @@ impl TwoSiteRig {
         let request = ControlOp::Move { name, to: MEMBER_NAMES[to].to_owned(), note, wait_ms };
         let socket = self.control_socket(to);
         let thread = std::thread::Builder::new().name("a move".to_owned());
-        // A dead or frozen site does not respond, and must not hold up further faults.
+        // Call on a thread, because a dead or frozen site does not respond, and the caller must be
+        // able to go on injecting faults.
         let spawned = thread.spawn(move || drop(call_control_socket(&socket, &request, TIMEOUT)));
         spawned.map(drop).map_err(RigError::io("asking for a move"))
     }

@@ -37,7 +37,8 @@ use crate::witness::{Witness, WitnessRun, total_overlap};
 /// Indexed by member: the two sites, then the arbitrator.
 pub const MEMBER_NAMES: [&str; 3] = ["paris", "rome", "zurich"];
 pub const ARBITRATOR: usize = 2;
-/// The network host that exists only with `has_outsider_host`.
+/// The network index of the host that is not a cluster member. That host exists only if
+/// `has_outsider_host` is set.
 pub const OUTSIDER_INDEX: usize = 3;
 pub const TENANT: &str = "rig";
 
@@ -59,7 +60,8 @@ pub struct TwoSiteRig {
     /// For each member, an index into `options.builds`.
     installed_builds: [usize; 3],
     options: TwoSiteOptions,
-    /// A voter only votes after it has been up for T (R2).
+    /// When any daemon was last started. `wait_for_stable_holder` needs it, because a voter may
+    /// only vote to fence a session after it has been up for the promise duration T (rule R2).
     last_daemon_start: MonoTime,
     daemon_envs: [Vec<(String, OsString)>; 3],
 }
@@ -105,7 +107,7 @@ impl TwoSiteRig {
         Ok(Command::new(self.programs.path("tierce")?))
     }
 
-    /// A path in the cluster's directory.
+    /// Resolves `name` in the rig's temporary directory, which all members share.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
@@ -197,7 +199,8 @@ impl TwoSiteRig {
         std::fs::create_dir_all(&dir).map_err(map_error())?;
         for name in MEMBER_PROGRAMS {
             let (from, new) = (build.path(name)?, dir.join("new"));
-            // A rename between two hard links to the same file leaves the source behind.
+            // Remove a leftover of an earlier install. A rename between two hard links to the same
+            // file leaves the source behind.
             let _ = std::fs::remove_file(&new);
             let linked = std::fs::hard_link(&from, &new);
             let placed = linked.or_else(|_| std::fs::copy(&from, &new).map(drop));

@@ -10,7 +10,8 @@ use crate::programs::Programs;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeasePreset {
-    /// T. Must match the value that `profile` and `timing_overrides` result in.
+    /// The promise duration T. It is not written to the config file, so it must match the value
+    /// that `profile` and `timing_overrides` result in.
     pub promise: Duration,
     pub profile: &'static str,
     /// Keys and values for the `timing` table of the config file.
@@ -18,10 +19,10 @@ pub struct LeasePreset {
 }
 
 impl LeasePreset {
-    /// T = 1 s.
+    /// The unmodified `metro-fast` profile, whose promises last one second.
     pub const METRO_FAST: Self =
         Self { promise: Duration::from_secs(1), profile: "metro-fast", timing_overrides: &[] };
-    /// T = 3 s, which leaves a database a second to stop.
+    /// Promises last three seconds, which leaves a database one second to stop.
     pub const THREE_SECONDS: Self = Self {
         promise: Duration::from_secs(3),
         profile: "metro-fast",
@@ -32,7 +33,8 @@ impl LeasePreset {
             ("renew-every", "200ms"),
         ],
     };
-    /// For comparisons with a ten-second lease. The other times keep the profiles' proportions.
+    /// For comparisons at a lease of ten seconds. The other timings are scaled to roughly the
+    /// proportions of the built-in profiles.
     pub const TEN_SECONDS: Self = Self {
         promise: Duration::from_secs(10),
         profile: "wan",
@@ -44,7 +46,8 @@ impl LeasePreset {
             ("election", "3s"),
         ],
     };
-    /// For comparisons with a thirty-second lease. The other times keep the profiles' proportions.
+    /// For comparisons at a lease of thirty seconds. The other timings are scaled to roughly the
+    /// proportions of the built-in profiles.
     pub const THIRTY_SECONDS: Self = Self {
         promise: Duration::from_secs(30),
         profile: "wan",
@@ -60,7 +63,7 @@ impl LeasePreset {
 
 #[derive(Clone, Debug)]
 pub struct TwoSiteOptions {
-    /// Applies to all directions.
+    /// The initial network impairments between all machines, in both directions.
     pub link_rule: LinkRule,
     pub lease: LeasePreset,
     /// Each of these tickets gets one witness resource.
@@ -74,11 +77,13 @@ pub struct TwoSiteOptions {
     pub has_guard: bool,
     /// If set, the witnesses write to this store.
     pub fenced_store_socket: Option<PathBuf>,
-    /// Requires the rig to be in a private mount namespace.
+    /// Gives each member a disk that a test can fill or cut the power to. Requires the rig to be in
+    /// a private mount namespace.
     pub has_private_disks: bool,
     /// The builds that members can switch between: the current release, then optionally the
-    /// previous one. Each has its own directory on the temporary file system. The arbitrator starts
-    /// with the last. If empty, the workspace's binaries are used in place.
+    /// previous one. Each has its own directory on the temporary file system. The sites start with
+    /// the first build and the arbitrator with the last. If the list is empty, members run the
+    /// workspace's binaries directly.
     pub builds: Vec<Programs>,
     /// Adds a network host that is not a cluster member.
     pub has_outsider_host: bool,
@@ -86,7 +91,7 @@ pub struct TwoSiteOptions {
 }
 
 impl TwoSiteOptions {
-    /// One witnessed ticket, T = 1 s, 2 ms round trips.
+    /// Options for one ticket with a witness resource, one-second promises and 2 ms round trips.
     pub fn one_ticket(ticket: &str, seed: u64) -> Self {
         Self {
             link_rule: LinkRule::delayed(Duration::from_millis(1)),

@@ -1,4 +1,5 @@
-//! Early start, with images that dracut and mkinitramfs have built (docs/evidence/early-start.md).
+//! Tests of early start, in which the initramfs waits for a ticket before it mounts the root file
+//! system. They boot images built by dracut and mkinitramfs (docs/evidence/early-start.md).
 
 mod pair;
 
@@ -14,8 +15,8 @@ use pair::{
 use tierce_rig::guest::{ExitCause, Guest, GuestBuilder, HANG_KERNEL_COMMAND, Image};
 use tierce_rig::{MonoTime, Random, poll_until};
 
-/// Writes `text` to a temporary file and runs `NAME ARGS FILE`. Returns the success flag and the
-/// combined output.
+/// Writes `text` to a temporary file, and runs the program `name` with `args` and that file's path.
+/// Returns whether it succeeded, and its stdout followed by its stderr.
 fn run_with_config(name: &str, args: &[&str], text: &str) -> (bool, String) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, text).unwrap();
@@ -76,7 +77,7 @@ fn agent_outside_guest_joins_within_two_seconds_of_boot() {
     }
     let times = [0, 1, 0, 1, 0, 1].map(|site| {
         agents[site] = None;
-        sleep(Duration::from_secs(10)); // the firmware and the kernel
+        sleep(Duration::from_secs(10)); // simulates the boot time of firmware and kernel
         let started_at = MonoTime::now();
         wait_for_join(&agents[site].insert(pair.start_agent_on_host(site)).1)
             .duration_since(started_at)
@@ -125,7 +126,8 @@ fn dracut_guest_holds_ticket_from_initramfs_through_shutdown() {
     outlasts_a_lease();
     assert!(!has_early_agent());
 
-    // A config without the root ticket would release it, so the agent must refuse that config.
+    // An agent whose config marks no ticket as `root` would release the ticket while the root file
+    // system is mounted, so the agent must refuse such a config.
     run_in_guest(
         &paris,
         "sed -i 's/^root/#root/' /var/lib/tierce/agent.toml; systemctl stop tierce-agent",
@@ -215,7 +217,7 @@ fn faulty_guest_resets_before_peer_mounts_root() {
 fn guest_seeing_two_state_disks_does_not_mount_root() {
     let Some(pair) = GuestPair::new("initramfs-tools") else { return };
     std::fs::copy(pair.state_image(0), pair.state_image(1)).unwrap(); // a clone has the same UUID
-    let paris = pair.guest_config(0).disk(&pair.state_image(1)).boot().unwrap();
+    let paris = pair.guest_builder(0).disk(&pair.state_image(1)).boot().unwrap();
     wait_for_console_line(&paris, "root is not mounted: 2 disks have the label tierce-state");
     wait_for_console_line(&paris, "this shell has no ticket");
 }
@@ -248,7 +250,8 @@ fn two_guests_never_both_mount_root_through_power_cuts() {
     };
     let (mut takeovers, mut times) = (0, [const { Vec::new() }; 3]);
     for cut in 1..=env_u64("TIERCE_CUTS").unwrap_or(3) {
-        // The cut hits the holder's fsck, its mount or its writes. The other guest may be booting.
+        // After a random delay, the power cut hits the holder during its fsck, its mount or its
+        // writes. The other guest may still be booting.
         let old = holder(&guests);
         sleep(random.duration_up_to(Duration::from_secs(8)));
         let cuts_both = random.chance(0.2);
@@ -276,7 +279,8 @@ fn two_guests_never_both_mount_root_through_power_cuts() {
             }
         }
         pair.fsck().unwrap();
-        // The power returns at once, or after the takeover.
+        // If only the holder lost power, wait for the takeover half of the time. Otherwise restore
+        // the power at once.
         if !cuts_both && random.chance(0.5) {
             let allowed = wait_for_console_line(&guests[1 - old], MOUNT_ALLOWED_MESSAGE);
             times[1].push(allowed.duration_since(pair.last_grant_time()).as_millis());

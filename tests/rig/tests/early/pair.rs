@@ -1,4 +1,5 @@
-//! Two guests with a disk each and one shared root, and their arbitrator on the host.
+//! Two QEMU guests that share one root disk. Each also has its own state disk, and their arbitrator
+//! runs on the host.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,11 +15,11 @@ pub(super) const GUEST_TIMEOUT: Duration = Duration::from_mins(5);
 pub(super) const SITES: [&str; 2] = ["paris", "rome"];
 /// Printed by the initramfs before it checks and mounts root.
 pub(super) const MOUNT_ALLOWED_MESSAGE: &str = "root may be mounted";
-/// Printed by the init of the shared root.
+/// Printed by the init process on the shared root file system.
 pub(super) const MOUNTED_MESSAGE: &str = "root is mounted";
 pub(super) const EXAMPLE_CONFIG: &str =
     include_str!("../../../../deploy/files/usr/share/doc/tierce/examples/early-start.toml");
-/// Must match `EXAMPLE_CONFIG`.
+/// Must match `timing.promise` in `EXAMPLE_CONFIG`.
 pub(super) const LEASE: Duration = Duration::from_secs(30);
 
 pub(super) struct GuestPair {
@@ -39,9 +40,10 @@ fn run_checked(command: &mut Command) -> String {
 }
 
 impl GuestPair {
-    /// Builds the images with `tool`. Returns `None` if the test must be skipped.
+    /// Builds the disk images, and an initramfs with `tool` ("dracut" or "initramfs-tools").
+    /// Returns `None` if the test must be skipped.
     pub(super) fn new(tool: &str) -> Option<Self> {
-        if !guest::may_run()
+        if !guest::can_run_guests()
             || !tierce_rig::has_root_and_programs(&["/usr/bin/dracut", "/usr/sbin/mkinitramfs"])
         {
             return None;
@@ -63,7 +65,8 @@ impl GuestPair {
         Some(pair)
     }
 
-    /// Writes the sites' config and starts the arbitrator, but cannot boot guests.
+    /// Writes the sites' config and starts the arbitrator. The result has no disk images, so it can
+    /// only start agents on the host.
     pub(super) fn without_images(profile: &str) -> Self {
         let dir = tierce_rig::create_temp_dir("early").unwrap();
         let addresses = [1, 2, 254].map(|n| format!("10.77.0.{n}:9930").parse().unwrap());
@@ -84,8 +87,9 @@ impl GuestPair {
         Self { _arbitrator: ChildProcess::spawn(&mut daemon, &log).unwrap(), lan, dir }
     }
 
-    /// Starts a site's agent on the host, with an empty /run as after a boot. The host has no
-    /// watchdog, so the ticket is an ordinary one. Returns the agent and its log.
+    /// Starts a site's agent on the host, with an empty /run as after a boot. `root = true` is
+    /// removed from the config, because a root ticket needs a watchdog and the host has none.
+    /// Returns the agent and the path of its log.
     pub(super) fn start_agent_on_host(&self, site: usize) -> (ChildProcess, PathBuf) {
         let (dir, address) =
             (self.dir.path().join(SITES[site]), Lan::guest_address(site as u8 + 1));
@@ -106,7 +110,7 @@ impl GuestPair {
         (ChildProcess::spawn(&mut agent, &log).unwrap(), log)
     }
 
-    /// Taken from the arbitrator's log.
+    /// Reads the time from the arbitrator's log, and panics if no grant is logged.
     pub(super) fn last_grant_time(&self) -> MonoTime {
         let log = fs::read_to_string(self.dir.path().join("zurich.log")).unwrap();
         let line = log.lines().rfind(|line| line.contains("decided: Granted")).unwrap();
@@ -119,14 +123,14 @@ impl GuestPair {
 
     /// `arguments` is appended to the kernel command line.
     pub(super) fn boot(&self, site: usize, arguments: &str) -> Guest {
-        self.guest_config(site).kernel_arg(arguments).boot().unwrap()
+        self.guest_builder(site).kernel_arg(arguments).boot().unwrap()
     }
 
     pub(super) fn state_image(&self, site: usize) -> PathBuf {
         self.dir.path().join(format!("{}.img", SITES[site]))
     }
 
-    pub(super) fn guest_config(&self, site: usize) -> GuestBuilder {
+    pub(super) fn guest_builder(&self, site: usize) -> GuestBuilder {
         let number = site as u8 + 1;
         GuestBuilder::new(SITES[site], guest::Image::new())
             .initramfs(&self.dir.path().join("initramfs"))
@@ -136,7 +140,7 @@ impl GuestPair {
             .watchdog(Watchdog::Hardware)
             .network(&self.lan, number)
             .kernel_arg(&format!("ip={}:::255.255.255.0::eth0:off", Lan::guest_address(number)))
-            // With a value for `panic`, initramfs-tools opens no shell.
+            // Clear `panic`, because initramfs-tools opens no rescue shell if it has a value.
             .kernel_arg("root=/dev/vdb ro nohibernate net.ifnames=0 systemd.show_status=0 panic=")
     }
 
@@ -179,7 +183,8 @@ impl GuestPair {
         self.lan.namespace().run_ip(&["link", "set", &tap, state]).unwrap();
     }
 
-    /// Replays the journal of a copy of root, and checks that copy. Root must not be mounted.
+    /// Copies the root image, replays the copy's journal and checks the copy. No guest may have the
+    /// root file system mounted.
     pub(super) fn fsck(&self) -> Result<(), String> {
         let copy = self.dir.path().join("copy.img");
         fs::copy(self.root_image(), &copy).unwrap();
@@ -227,7 +232,8 @@ pub(super) fn console_lines_with(guest: &Guest, needle: &str) -> Vec<String> {
 pub(super) struct MountIntervals(Vec<(MonoTime, MonoTime)>);
 
 impl MountIntervals {
-    /// Cuts the guest's power if it still has any. Returns whether it had mounted root.
+    /// Powers the guest off if it still runs, and records its interval. Returns true if the guest
+    /// had mounted root or been allowed to.
     pub(super) fn power_off_and_record(&mut self, guest: &Guest) -> bool {
         let _ = guest.power_off();
         let end = guest.wait_for_exit(GUEST_TIMEOUT).unwrap().exited_at;

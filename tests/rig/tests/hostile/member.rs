@@ -61,7 +61,7 @@ impl HostileMember {
             match postcard::take_from_bytes(&record.payload).unwrap() {
                 (MemberRecord::Identity { cluster, member_id: me }, _) => ids = Some((cluster, me)),
                 (MemberRecord::SigningKey, seed) => {
-                    key = Ed25519KeyPair::from_seed_unchecked(seed).ok()
+                    key = Ed25519KeyPair::from_seed_unchecked(seed).ok();
                 }
                 _ => {}
             }
@@ -124,7 +124,8 @@ impl HostileMember {
         hostile
     }
 
-    /// Waits until both other members are connected. `from` may be forged.
+    /// Waits until both other members are connected, then sends them `message` with the sender ID
+    /// `from`, which may be forged.
     pub(super) fn broadcast_as(&self, from: MemberId, message: &Message) {
         poll_until(TIMEOUT, || (self.link.connected_peers().len() == 2).then_some(()))
             .expect("both are connected");

@@ -85,7 +85,7 @@ impl AttackFixture {
     fn assert_undisturbed(&self) {
         sleep(self.rig.options().lease.promise);
         let (status, logs) = (self.holder_status(), self.rig.log_tails());
-        assert_eq!(self.rig.witness_runs("web").map(|lives| lives.len()), [1, 0], "{logs}");
+        assert_eq!(self.rig.witness_runs("web").map(|runs| runs.len()), [1, 0], "{logs}");
         assert_eq!(status.tickets[0].term, Some(self.term.0), "{logs}");
         assert_eq!(status.participation, Participation::Active, "{logs}");
         poll_until(TIMEOUT, || self.rig.witness(PARIS, "web").is_running().then_some(()))
@@ -209,7 +209,7 @@ fn removing_ca_site_switches_remaining_members_to_new_ca() {
     };
     poll_until(TIMEOUT, locked_out).unwrap_or_else(|| panic!("{}", rig.log_tails()));
     sleep(rig.options().lease.promise);
-    assert_eq!(rig.witness_runs("web").map(|lives| lives.len()), [0, 1], "{}", rig.log_tails());
+    assert_eq!(rig.witness_runs("web").map(|runs| runs.len()), [0, 1], "{}", rig.log_tails());
     assert_eq!(rig.status(ROME).unwrap().tickets[0].term, Some(term.0));
     rig.execute_request(ROME, &ControlOp::Reload).unwrap();
 

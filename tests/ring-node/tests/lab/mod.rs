@@ -1,9 +1,8 @@
-//! A site of real nodes: machines on kernel bridges, each with a daemon that forms a ring. This
-//! crate's tests use it. So does `tierce-bench membership`, which runs another daemon on the same
-//! machines.
+//! A test site whose machines each run a real ring daemon. This crate's tests use it, and so does
+//! `tierce-bench membership`, which also runs corosync on it.
 //!
-//! It uses bridges instead of the rig's switch. The token goes round ten thousand times a second,
-//! so a switch in user space would distort the figures.
+//! The machines are connected by kernel bridges. The ring's token circulates ten thousand times a
+//! second, so the rig's userspace switch would distort the measurements.
 
 #![allow(dead_code, reason = "each of the two users needs a part of it")]
 
@@ -197,7 +196,8 @@ impl<D: RingDaemon> RingSite<D> {
         self.start_node(node)
     }
 
-    /// The node's interface keeps its carrier either way.
+    /// Adds the node's port to the network's bridge, or removes it. The node's interface keeps its
+    /// carrier, so the node gets no notice of a disconnection.
     pub(crate) fn set_connected(
         &self,
         network: usize,
@@ -292,7 +292,7 @@ fn bridge_port_name(network: usize, node: usize) -> String {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TierceDaemon {
-    /// `None` uses the default.
+    /// `None` leaves `token-ms` out of the config file, so the ring uses its default timeout.
     pub(crate) token_timeout: Option<Duration>,
 }
 

@@ -25,7 +25,7 @@ use crate::BindError;
 
 const MAX_CONCURRENT_PEERS: usize = 64;
 
-/// A subscriber that falls further behind gets a `Lagged` error.
+/// A subscriber that falls more than this many events behind gets a `Lagged` error.
 const EVENT_CHANNEL_CAPACITY: usize = 4_096;
 
 #[derive(Debug, Clone)]
@@ -76,9 +76,9 @@ pub struct PeerStatus {
     pub asn: Asn,
     pub addr: SocketAddr,
     pub established_at: Instant,
-    /// The negotiated value.
+    /// The hold time that both sides negotiated, which may be lower than the configured one.
     pub hold_time: Duration,
-    /// Undesirable offers of the peer, collected until the session came up.
+    /// Undesirable settings that the peer offered while the session was being established.
     pub anomalies: Vec<Anomaly>,
     pub route_count: usize,
 }
@@ -187,7 +187,7 @@ impl Drop for CollectorHandle {
 
 impl CollectorState {
     fn lock_table(&self) -> MutexGuard<'_, PeerTable> {
-        // Each change of the table is one call that leaves it consistent.
+        // A poisoned lock is still usable, because each change of the table leaves it consistent.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -222,7 +222,7 @@ async fn accept_peers(listener: TcpListener, config: CollectorConfig, shared: Ar
 }
 
 #[derive(Clone, Copy)]
-struct Registration {
+struct PeerSessionKey {
     peer_id: PeerId,
     session_id: u64,
 }
@@ -234,7 +234,7 @@ struct PeerConnection {
     shared: Arc<CollectorState>,
     anomalies: Vec<Anomaly>,
     /// Set while the session is established.
-    registration: Option<Registration>,
+    session_key: Option<PeerSessionKey>,
     /// Resolves when a newer connection of the same peer takes over.
     replaced_rx: Option<oneshot::Receiver<()>>,
 }
@@ -260,7 +260,7 @@ impl PeerConnection {
             session: Session::new(session, Instant::now()),
             shared,
             anomalies: Vec::new(),
-            registration: None,
+            session_key: None,
             replaced_rx: None,
         }
     }
@@ -312,12 +312,12 @@ impl PeerConnection {
                 }
                 Event::Up(peer) => self.handle_session_up(&peer),
                 Event::Update(update) => {
-                    let Some(Registration { peer_id: id, session_id }) = self.registration else {
+                    let Some(PeerSessionKey { peer_id: id, session_id }) = self.session_key else {
                         continue;
                     };
                     let mut table = self.shared.lock_table();
                     if table.peers.get(&id).is_none_or(|entry| entry.session_id != session_id) {
-                        continue; // Replaced: this session's routes no longer count.
+                        continue; // A newer session of this peer has replaced this one.
                     }
                     let outcome = table.rib.apply_update(id, &update, Instant::now());
                     match outcome {
@@ -326,7 +326,7 @@ impl PeerConnection {
                     }
                 }
                 Event::Anomaly(anomaly) => self.anomalies.push(anomaly),
-                Event::RouteRefresh => {} // We announce nothing.
+                Event::RouteRefresh => {} // The collector has no routes to send again.
                 Event::Down(reason) => self.handle_session_down(&reason),
                 Event::Close => return true,
             }
@@ -352,19 +352,20 @@ impl PeerConnection {
             anomalies: self.anomalies.clone(),
             route_count: 0,
         };
-        // Dropping the older entry's sender notifies that entry's task.
+        // Replacing an older entry drops its `_replaced_tx`, which tells the older connection to
+        // close.
         table.peers.insert(id, PeerEntry { session_id, status, _replaced_tx: sender });
         let events = table.rib.drop_peer(id, now);
         self.shared.publish_events(events);
         drop(table);
-        self.registration = Some(Registration { peer_id: id, session_id });
+        self.session_key = Some(PeerSessionKey { peer_id: id, session_id });
         self.replaced_rx = Some(receiver);
         tracing::info!(peer = %id, addr = %self.addr, asn = %peer.asn, "bgp peer up");
     }
 
     /// Removes the peer and its routes, unless a newer session has replaced this one.
     fn handle_session_down(&mut self, reason: &DownReason) {
-        let Some(Registration { peer_id: id, session_id }) = self.registration.take() else {
+        let Some(PeerSessionKey { peer_id: id, session_id }) = self.session_key.take() else {
             return;
         };
         tracing::info!(peer = %id, addr = %self.addr, %reason, "bgp peer down");

@@ -1,8 +1,9 @@
 //! Routes by peer (Adj-RIB-In), and the best of them.
 //!
 //! The selection is simple on purpose. The lowest MED wins, whatever the neighbouring AS (routers
-//! call this `always-compare-med`). The lowest peer identifier breaks a tie. Real routers on a
-//! ticket's path must be configured the same way. No other attribute can make a stale route win.
+//! call this `always-compare-med`), and the lowest peer identifier breaks a tie. Other attributes
+//! are ignored, so they cannot make an old holder's route win. Real routers that carry a ticket's
+//! routes must be configured the same way.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -51,7 +52,8 @@ pub struct Rib {
 
 impl Rib {
     pub fn best_route(&self, prefix: &IpNet) -> Option<Route> {
-        // Peers are visited by identifier, and the first of equals is kept.
+        // The lowest peer ID wins a tie, because `routes` is sorted by peer ID and `min_by_key`
+        // returns the first minimum.
         self.routes(prefix).min_by_key(|route| route.med)
     }
 
@@ -159,7 +161,8 @@ impl RouteUpdate {
             }
         }
         if !update.nlri().is_empty() {
-            // RFC 4271 section 6.3: code 3, subcode 3, the missing attribute's type.
+            // A missing mandatory attribute is error code 3, subcode 3 (RFC 4271 section 6.3). The
+            // data is the attribute's type: 1 for ORIGIN, 2 for AS_PATH, 3 for NEXT_HOP.
             let hop = next_hop.ok_or_else(|| Notification::new((3, 3), [3]))?;
             announced.extend(update.nlri().iter().map(|net| (v4(net), IpAddr::V4(hop))));
         }

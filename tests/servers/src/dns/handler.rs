@@ -1,8 +1,8 @@
 //! Request handling of the embedded name server, without I/O.
 //!
 //! A response depends only on the request's bytes, the given time and the zone, so tests can try
-//! millions of hostile packets without a socket. Each request locks the zone once. An update holds
-//! the lock from its first check to its last change.
+//! millions of hostile packets without a socket. Each request locks the zone at most once. An
+//! update holds the lock from checking its prerequisites until its last change.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -26,7 +26,7 @@ pub enum Transport {
     Tcp,
 }
 
-/// Selects the counter that a request increments.
+/// How a request was handled. The server has one counter for each variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestOutcome {
     /// Includes refused queries.
@@ -59,8 +59,8 @@ impl RequestHandler {
 
     /// Runs `f` on the zone under its lock.
     pub fn with_zone<T>(&self, f: impl FnOnce(&mut Zone) -> T) -> T {
-        // A panic inside `f` leaves the zone consistent, because an update decides before it
-        // changes anything. So a poisoned lock is still usable.
+        // A poisoned lock is still usable. An update completes all its checks before it changes a
+        // record, so a panic in a check leaves the zone consistent.
         f(&mut self.zone.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -213,7 +213,8 @@ impl RequestHandler {
         let Some(signer) = known.cloned() else {
             return Err(Some(TSigResponseContext::unknown_key(id, now, record.name.clone())));
         };
-        // hickory subtracts the fudge from the time, which hostile values would underflow.
+        // Reject a time below the fudge (the allowed clock skew), because hickory computes `time -
+        // fudge`, which would underflow.
         if tsig.time < u64::from(tsig.fudge) {
             return Err(Some(TSigResponseContext::bad_signature(id, now, signer)));
         }
@@ -234,7 +235,7 @@ mod tests {
     use hickory_proto::op::Query;
     use hickory_proto::rr::Name;
 
-    const NOW: u64 = 1_800_000_000;
+    const NOW_UNIX_SECS: u64 = 1_800_000_000;
 
     fn test_handler(key: Option<TsigKey>) -> RequestHandler {
         RequestHandler::new(Zone::new(&Name::from_ascii("demo.test.").unwrap(), &[]).unwrap(), key)
@@ -251,7 +252,8 @@ mod tests {
     }
 
     fn response_code_for(handler: &RequestHandler, message: &Message) -> ResponseCode {
-        let (_, response) = handler.respond(&message.to_vec().unwrap(), Transport::Udp, NOW);
+        let (_, response) =
+            handler.respond(&message.to_vec().unwrap(), Transport::Udp, NOW_UNIX_SECS);
         Message::from_vec(&response.unwrap()).unwrap().response_code
     }
 
@@ -277,18 +279,19 @@ mod tests {
         let signed = |signing_key: &TsigKey, at: u64| {
             let mut message = build_request(OpCode::Update, "demo.test.", RecordType::SOA);
             message.finalize(signing_key.signer(), at).unwrap();
-            let (_, response) = handler.respond(&message.to_vec().unwrap(), Transport::Tcp, NOW);
+            let (_, response) =
+                handler.respond(&message.to_vec().unwrap(), Transport::Tcp, NOW_UNIX_SECS);
             let response = Message::from_vec(&response.unwrap()).unwrap();
             (response.response_code, response.signature().and_then(|record| record.data.error))
         };
         let unsigned = build_request(OpCode::Update, "demo.test.", RecordType::SOA);
         assert_eq!(response_code_for(&handler, &unsigned), ResponseCode::Refused);
-        assert_eq!(signed(&tsig_key(1), NOW), (ResponseCode::NoError, None));
+        assert_eq!(signed(&tsig_key(1), NOW_UNIX_SECS), (ResponseCode::NoError, None));
         let not_auth = |error| (ResponseCode::NotAuth, Some(error));
-        assert_eq!(signed(&tsig_key(2), NOW), not_auth(TsigError::BadSig));
-        assert_eq!(signed(&tsig_key(1), NOW - 301), not_auth(TsigError::BadTime));
+        assert_eq!(signed(&tsig_key(2), NOW_UNIX_SECS), not_auth(TsigError::BadSig));
+        assert_eq!(signed(&tsig_key(1), NOW_UNIX_SECS - 301), not_auth(TsigError::BadTime));
         assert_eq!(signed(&tsig_key(1), 3), not_auth(TsigError::BadSig));
         let unknown_key = TsigKey::new("site-x.", &[1; 32]).unwrap();
-        assert_eq!(signed(&unknown_key, NOW), not_auth(TsigError::BadKey));
+        assert_eq!(signed(&unknown_key, NOW_UNIX_SECS), not_auth(TsigError::BadKey));
     }
 }

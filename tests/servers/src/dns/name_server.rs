@@ -1,8 +1,9 @@
 //! The embedded name server: a [`RequestHandler`] behind UDP and TCP on one port.
 //!
-//! The demo and the tests use it, so that they need no real primary. It keeps its zone in memory
-//! only, and is no replacement for BIND or Knot. Like them, it checks the prerequisites and applies
-//! the change in one atomic step. The fence record relies on that.
+//! The demo and the tests use it, so that they need no real primary name server. It keeps its zone
+//! in memory only, and is no replacement for BIND or Knot. Like them, it checks an update's
+//! prerequisites and applies its changes in one atomic step. The fence record, with which Tierce
+//! blocks updates by an old holder, relies on that.
 //!
 //! It accepts unsigned updates only from the same host: without a key, [`EmbeddedNameServer::bind`]
 //! refuses any address but loopback.
@@ -31,7 +32,8 @@ const MAX_TCP_CONNECTIONS: usize = 128;
 /// RFC 7766 recommends a timeout in the order of seconds.
 const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// With port 0, the port chosen for TCP may be taken for UDP, so binding is retried.
+/// With port 0, the kernel picks a free TCP port. The same port may already be in use for UDP, so
+/// binding is retried.
 const MAX_BIND_ATTEMPTS: u8 = 16;
 
 /// The sockets are bound, but requests are only handled once `serve` runs.
@@ -50,7 +52,7 @@ pub struct NameServerHandle {
     shared: Arc<ServerState>,
 }
 
-/// Counters since the start.
+/// Request counts since the server started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NameServerStats {
     /// Includes refused queries.
@@ -191,7 +193,7 @@ impl ServerState {
 async fn serve_udp(socket: &UdpSocket, shared: &ServerState) {
     let mut buffer = vec![0; UDP_BUFFER_BYTES];
     loop {
-        // Errors here are late ICMP messages about clients that went away.
+        // Ignore receive errors, such as a late ICMP message about a client that went away.
         let Ok((length, from)) = socket.recv_from(&mut buffer).await else { continue };
         if let Some(response) = shared.respond(&buffer[..length], Transport::Udp)
             && let Err(error) = socket.send_to(&response, from).await

@@ -1,10 +1,9 @@
 //! One zone in memory, with queries and atomic updates.
 //!
-//! The important part is [`Zone::update`]. Suppose that a name server released its lock between
-//! checking the prerequisites and applying the change. Two racing writers could then both pass the
-//! check, and the fence record would protect nothing. Here the check and the change happen in one
-//! `&mut self` call. All reasons to refuse are checked before the first record changes, so an
-//! update applies completely or not at all.
+//! [`Zone::update`] checks the prerequisites and applies the changes in one `&mut self` call.
+//! Otherwise two racing writers could both pass the check of the fence record, with which Tierce
+//! blocks updates by an old holder. All reasons to refuse are checked before the first record
+//! changes, so an update applies completely or not at all.
 //!
 //! The checks follow the order of RFC 2136 section 3. The code cites each step.
 
@@ -18,7 +17,8 @@ use tierce_dns::{DnsError, canonical_name};
 /// An update that would exceed this is refused as a whole.
 const MAX_ZONE_RECORDS: usize = 4_096;
 
-/// Zone data. Names are kept in lower case; TTL is per set, as RFC 2181 section 5.2 demands.
+/// The records of one DNS zone. Names are stored in lower case. All records with the same name and
+/// type share one TTL, as RFC 2181 section 5.2 demands.
 #[derive(Debug, Clone)]
 pub struct Zone {
     origin: Name,
@@ -36,7 +36,8 @@ struct RrSet {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LookupResult {
     Records(Vec<Record>),
-    /// The name exists, the type does not; carries the SOA for the authority section.
+    /// The name exists, but has no record of the queried type. Carries the SOA for the authority
+    /// section.
     NoData(Box<Record>),
     /// The name does not exist; carries the SOA for the authority section.
     NxDomain(Box<Record>),
@@ -44,11 +45,13 @@ pub enum LookupResult {
     Rejected(ResponseCode),
 }
 
-/// The SOA record is stored separately.
+/// The record types that can be added to a zone. SOA is not listed, because the zone stores that
+/// record separately.
 const SUPPORTED_TYPES: [RecordType; 4] =
     [RecordType::A, RecordType::AAAA, RecordType::NS, RecordType::TXT];
 
-/// In seconds. Short, because a drill repeats its queries immediately.
+/// How many seconds resolvers may cache a negative answer. It is short, because a drill repeats its
+/// queries immediately.
 const NEGATIVE_TTL: u32 = 1;
 
 impl Zone {
@@ -97,7 +100,7 @@ impl Zone {
     }
 
     /// Increases with each update that changes a record.
-    pub fn serial(&self) -> u32 {
+    pub fn soa_serial(&self) -> u32 {
         self.soa.serial
     }
 
@@ -171,13 +174,14 @@ impl Zone {
             self.apply_change(change);
         }
         if self.rrsets != before {
-            // RFC 1982 arithmetic; zero is skipped, since some tools read it as "unset".
+            // The serial wraps around (RFC 1982). Zero is skipped, because some tools read it as
+            // "unset".
             self.soa.serial = self.soa.serial.wrapping_add(1).max(1);
         }
         Ok(())
     }
 
-    /// RFC 2136 section 3.2.
+    /// Implements RFC 2136 section 3.2. The error is the response code for the failed prerequisite.
     fn check_prerequisites(&self, prereqs: &[Record]) -> Result<(), ResponseCode> {
         let mut required: BTreeMap<(Name, u16), Vec<RData>> = BTreeMap::new();
         for prereq in prereqs {
@@ -213,7 +217,8 @@ impl Zone {
                 _ => return Err(ResponseCode::FormErr),
             }
         }
-        // Section 3.2.3: sets must be equal as sets; TTL does not count.
+        // Each required RRset must have exactly the same records as the zone's, ignoring order and
+        // TTL (RFC 2136 section 3.2.3).
         for ((name, record_type), data) in required {
             let found = self.rrset(&name, record_type.into()).ok_or(ResponseCode::NXRRSet)?;
             let same = found.data.len() == data.len();
@@ -341,9 +346,10 @@ mod tests {
         let zone = test_zone();
         let lookup =
             |owner: &str, record_type| zone.lookup(&dns_name(owner), DNSClass::IN, record_type);
-        assert!(
-            matches!(lookup("F.Demo.Test.", RecordType::TXT), LookupResult::Records(r) if r.len() == 1)
-        );
+        assert!(matches!(
+            lookup("F.Demo.Test.", RecordType::TXT),
+            LookupResult::Records(r) if r.len() == 1
+        ));
         assert!(matches!(lookup("f.demo.test.", RecordType::A), LookupResult::NoData(_)));
         assert!(matches!(lookup("down.demo.test.", RecordType::A), LookupResult::NoData(_)));
         assert!(matches!(lookup("x.demo.test.", RecordType::A), LookupResult::NxDomain(_)));
@@ -428,7 +434,7 @@ mod tests {
         assert_eq!(zone.update(&[], &[good.clone(), without_data]), Err(ResponseCode::FormErr));
         assert_eq!(zone.records(), before);
         assert_eq!(zone.update(&[], &[good]), Ok(()));
-        assert_eq!(zone.serial(), 2);
+        assert_eq!(zone.soa_serial(), 2);
     }
 
     #[test]

@@ -33,7 +33,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 pub use request::Request;
 
 const MAX_CONNECTIONS: usize = 128;
-/// No connection is closed for another one before it is this old.
+/// A new connection gets this long to send its request before it may be closed to make room for
+/// another.
 const EVICTION_GRACE: Duration = Duration::from_millis(50);
 /// Counts from accepting the connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -86,7 +87,8 @@ impl HttpResponse {
         Self::plain_text(404, "nothing is here\n")
     }
 
-    /// A stream of events. It ends with the sender, or after ten seconds without an event.
+    /// Streams server-sent events. The stream ends when the sender is dropped, or after
+    /// `RESPONSE_TIMEOUT` without an event.
     pub fn event_stream(events: mpsc::Receiver<String>) -> Self {
         Self { body: Body::Streamed(events), ..Self::ok("text/event-stream", "") }
     }
@@ -136,7 +138,8 @@ impl hyper::body::Body for EventStream {
     type Data = Bytes;
     type Error = Infallible;
 
-    /// hyper polls only while its buffer has room, so a stalled reader stops the progress.
+    /// hyper calls this only while its write buffer has room. So if the client stops reading,
+    /// `last_activity` stops advancing and the connection times out.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -186,8 +189,9 @@ where
     result.await.map_err(io::Error::other)?
 }
 
-/// Shuts the listening socket down when it is dropped. An agent that takes over binds the same port
-/// again, and must not wait for the thread. The standard library has `shutdown` only on streams.
+/// Shuts the listening socket down on drop, so that the port can be bound again without waiting for
+/// the server's thread. An agent does that when it takes over for its site. The socket is held as a
+/// `TcpStream`, because `TcpListener` has no `shutdown`.
 struct ListenerShutdownGuard(std::net::TcpStream);
 
 impl Drop for ListenerShutdownGuard {

@@ -26,7 +26,8 @@ pub(super) fn validate_request(
 ) -> Result<Request, HttpResponse> {
     let bad_request = |reason: &str| HttpResponse::plain_text(400, format!("{reason}\n"));
     let mut hosts = head.headers.get_all(HOST).iter().map(|host| host.to_str().unwrap_or_default());
-    // Every browser sends a host, but the health checks of load balancers often do not.
+    // A missing Host header is allowed, because health checks of load balancers often omit it. The
+    // check protects only browsers, which always send one.
     let host = hosts.next();
     if hosts.next().is_some() {
         return Err(bad_request("the request names two hosts"));
@@ -55,8 +56,9 @@ fn unknown_host_message() -> String {
     )
 }
 
-/// Prevents DNS rebinding: an attacker could point any other name at this address, and read the
-/// responses through a browser.
+/// Accepts only loopback, the local address and the configured names. This prevents DNS rebinding,
+/// in which an attacker points their own name at this address and reads the responses through a
+/// victim's browser.
 fn is_allowed_host(host: &str, local_ip: IpAddr, allowed_hosts: &[String]) -> bool {
     let name = match host.strip_prefix('[') {
         Some(rest) => rest.split_once(']').map_or("", |(name, _)| name),

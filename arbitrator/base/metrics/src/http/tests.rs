@@ -1,4 +1,4 @@
-//! The listener with real connections on loopback.
+//! Tests the HTTP server with real connections on loopback.
 
 use std::net::SocketAddr;
 

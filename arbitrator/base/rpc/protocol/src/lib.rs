@@ -1,12 +1,14 @@
 //! Ties each request of a local socket to the type of its response.
 //!
-//! This crate does no I/O, so a core can declare a protocol. `tierce-rpc` carries the messages.
+//! This crate does no I/O, so that crates without I/O can declare a protocol too. `tierce-rpc`
+//! carries the messages.
 #![forbid(unsafe_code)]
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// A request that knows its response. [`protocol!`] implements it for the usual encoding.
+/// A request whose type determines the type of its response. [`protocol!`] implements this for
+/// protocols whose reply is a plain `Result`.
 pub trait Call {
     /// The message that the client sends. All calls of a protocol share this type.
     type Request: Serialize;
@@ -19,10 +21,11 @@ pub trait Call {
     /// The size of the longest reply that a client accepts.
     const MAX_REPLY_BYTES: usize;
 
-    /// Wraps the call for the wire.
+    /// Converts this call into the request type that all calls of the protocol share.
     fn into_request(self) -> Self::Request;
 
-    /// Classifies one reply.
+    /// Decides whether `reply` is a progress report, the response or a refusal, or does not belong
+    /// to this call.
     fn interpret(reply: Self::Reply) -> Outcome<Self::Response, Self::Error>;
 }
 

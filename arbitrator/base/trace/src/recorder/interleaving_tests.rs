@@ -158,7 +158,7 @@ fn concurrent_reader_sees_consistent_records_when_ring_wraps() {
     let torn = Arc::new(Count::new(0));
     let torn_count = Arc::clone(&torn);
     explore_interleavings(300, move || {
-        run_writers_and_readers(12, limits::MAX_VALUE_BYTES - 100, &torn_count)
+        run_writers_and_readers(12, limits::MAX_VALUE_BYTES - 100, &torn_count);
     });
     assert_ne!(torn.load(Relaxed), 0, "no read overlapped a write");
 }
@@ -171,8 +171,8 @@ fn each_received_timestamp_is_recorded_once_and_advances_hlc() {
         thread::scope(|s| {
             for receiver in 0..2_u64 {
                 s.spawn(move || {
-                    // Together, the two threads overflow the table of unrecorded timestamps.
-                    for n in 0..HALF_RECEIVE_TABLE_LEN + 2 {
+                    // Together, the two threads use more senders than `MAX_PENDING_RECEIPTS`.
+                    for n in 0..HALF_MAX_PENDING_RECEIPTS + 2 {
                         let stamp = Hlc(now.0 + 1000 * (n + 1) + receiver);
                         let sender = format!("agent@{receiver}.{n}");
                         fixture.recorder.hlc_observe_from(stamp, &sender);
@@ -194,7 +194,7 @@ fn each_received_timestamp_is_recorded_once_and_advances_hlc() {
             );
         }
         for receiver in 0..2 {
-            for n in 0..HALF_RECEIVE_TABLE_LEN + 2 {
+            for n in 0..HALF_MAX_PENDING_RECEIPTS + 2 {
                 let sender = SenderId::from_process_name(&format!("agent@{receiver}.{n}"));
                 let stamp = now.0 + 1000 * (n + 1) + receiver;
                 assert_eq!(recorded_stamps.get(&sender.0), Some(&stamp), "agent@{receiver}.{n}");
@@ -203,7 +203,7 @@ fn each_received_timestamp_is_recorded_once_and_advances_hlc() {
     });
 }
 
-const HALF_RECEIVE_TABLE_LEN: u64 = limits::MAX_PENDING_RECEIPTS as u64 / 2;
+const HALF_MAX_PENDING_RECEIPTS: u64 = limits::MAX_PENDING_RECEIPTS as u64 / 2;
 
 #[test]
 fn urgent_dump_succeeds_while_caller_holds_ring_lock() {

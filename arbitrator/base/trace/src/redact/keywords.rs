@@ -86,7 +86,8 @@ const NON_SECRET_PROSE_WORDS: &[&str] = &[
 ];
 /// Bounds the search for the `-----END` line of a PEM block.
 const MAX_PEM_KEY_BYTES: usize = 16 << 10;
-/// Random letters switch between lower and upper case more often than names do.
+/// A word with this many changes from lower to upper case counts as a random string, because real
+/// names have fewer.
 const CASE_CHANGE_LIMIT: usize = 5;
 
 /// Byte offsets, relative to the start of the keyword that announces the secret.
@@ -272,8 +273,7 @@ fn is_ip_or_socket_address(text: &str) -> bool {
 
 /// Also accepts paths and lists of names, but not URLs or `USER:PASSWORD@HOST`.
 pub(super) fn is_plain_name(text: &str) -> bool {
-    let has_password =
-        text.rsplit_once('@').is_some_and(|(has_password, _)| has_password.contains(':'));
+    let has_password = text.rsplit_once('@').is_some_and(|(login, _)| login.contains(':'));
     !text.contains("://")
         && !has_password
         && text.chars().all(|c| c.is_alphanumeric() || "._:/,;@-+#".contains(c))

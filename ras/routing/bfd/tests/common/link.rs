@@ -84,7 +84,8 @@ impl RouterLink {
         self.spawn_daemon("/usr/sbin/bird", &["-f", "-c", &config, "-s", &socket]);
     }
 
-    /// Start zebra first: the other daemons retry their connection to it only after ten seconds.
+    /// If a test needs zebra, it should start zebra first. A daemon that cannot connect to zebra
+    /// waits ten seconds before it tries again.
     pub(crate) fn start_frr_daemon(&mut self, daemon: &str, config: &str, extra_args: &[&str]) {
         // The FRR daemons run as an unprivileged user.
         std::fs::set_permissions(self.dir.path(), Permissions::from_mode(0o777)).unwrap();

@@ -1,4 +1,4 @@
-//! Settings and waits that the BFD tests share.
+//! Helpers for the BFD tests: they configure sessions, start routers and wait for a status.
 
 pub(crate) mod link;
 

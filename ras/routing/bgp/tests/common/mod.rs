@@ -1,4 +1,4 @@
-//! Settings and waits that the BGP tests share.
+//! Helpers for the BGP tests: they configure sites, start a collector and wait for a status.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;

@@ -1,8 +1,9 @@
-//! The route in the kernel table from which BIRD learns.
+//! Adds and deletes routes in the kernel table from which BIRD learns.
 //!
-//! The metric is stored as the route's *window*. The kernel keeps that attribute, and never uses it
-//! on a route without traffic. The route's own metric would not work: it is part of the route's
-//! key, so a new term would add a second route beside the old one.
+//! The BGP or OSPF metric is stored in the route's `window` attribute. That is normally a TCP
+//! setting, but has no effect here, because the route carries no traffic. The kernel's own route
+//! metric would not work: it is part of the route's key, so a new term would add a second route
+//! beside the old one.
 
 use std::net::IpAddr;
 
@@ -34,13 +35,15 @@ pub(super) fn replace_route(table: u32, prefix: IpNet, metric: u32) -> Result<()
 /// Succeeds if the route does not exist.
 pub(super) fn delete_route(table: u32, prefix: IpNet) -> Result<(), Errno> {
     match send_route_request(RTM_DELROUTE, 0, table, prefix, None) {
-        // The table itself does not exist until its first route is added.
+        // `ESRCH` means that the route is absent. `ENOENT` means that the table is, because the
+        // kernel creates a table only with its first route.
         Err(Errno::ESRCH | Errno::ENOENT) => Ok(()),
         result => result,
     }
 }
 
-/// Does not block: the kernel responds within the system call.
+/// Async code may call this function, because the kernel responds during the send call and the
+/// receive never has to wait.
 fn send_route_request(
     message_type: u16,
     flags: u16,

@@ -1,6 +1,6 @@
-//! BIRD 2. Routes go into a separate kernel table, and BIRD learns them from there. Its export
-//! filter copies their window into the MED or the E2 metric. We use the control socket only to
-//! read.
+//! Announces routes through BIRD 2. The routes go into a separate kernel table, from which BIRD
+//! learns them. Each kernel route carries the metric in its `window` attribute, which BIRD's export
+//! filter copies into the BGP MED or the OSPF E2 metric. The control socket is used only to read.
 //!
 //! BIRD has no command that changes a route. The usual workaround is a generated file and
 //! `configure soft`. But that reads the *whole* configuration in the middle of a switch-over.
@@ -30,8 +30,8 @@ static FRAMING: Framing = Framing {
     is_response_complete: reply::is_complete,
 };
 
-/// Higher than BIRD's preference for static routes (200) and interface addresses (240). The
-/// ticket's route must win, or the filter would see another route without a term.
+/// Higher than BIRD's preference for static routes (200) and interface addresses (240). BIRD
+/// exports only its best route for a prefix, and only Tierce's route carries the term.
 const ROUTE_PREFERENCE: u16 = 1_000;
 
 #[derive(Debug)]
@@ -57,7 +57,8 @@ fn family_name(prefix: IpNet) -> &'static str {
     if prefix.addr().is_ipv4() { "ipv4" } else { "ipv6" }
 }
 
-/// The kernel and pipe protocols in `required_config` derive their names from this one.
+/// Names the BIRD table that holds Tierce's routes of this address family. The kernel and pipe
+/// protocols in `required_config` append `_kernel` and `_pipe` to this name.
 fn table_name(prefix: IpNet) -> &'static str {
     if prefix.addr().is_ipv4() { "tierce4" } else { "tierce6" }
 }
@@ -124,7 +125,8 @@ impl Session {
             .map_err(|errno| kernel_error(&self.settings, prefix, errno))?;
         let result = self.wait_until_learnt(route, deadline).await;
         if let Err(RouterError::MissingConfig { .. }) = result {
-            // BIRD does not watch the table, so the route would be orphaned there.
+            // BIRD is not configured to learn from the kernel table, so remove the route again
+            // instead of leaving it behind.
             remove_kernel_route(&self.settings, prefix)?;
         }
         result
@@ -145,7 +147,7 @@ impl Session {
                 format!("metric {}", route.metric),
                 "OSPF metrics range from 1 to 16777214",
             ),
-            // The kernel treats a window of 0 as unset.
+            // The metric is stored as the kernel route's `window` attribute, where 0 means "unset".
             RoutingProtocol::Bgp if route.metric == 0 => {
                 unsupported("metric 0".to_owned(), "configure a higher base of the metric")
             }
@@ -199,7 +201,8 @@ impl Session {
                     return Err(RouterError::ResponseTimeout { daemon: DAEMON_NAME, command });
                 }
                 Ok(_) => sleep(POLL_INTERVAL).await,
-                // Without the table nothing was ever announced.
+                // BIRD refuses the query if Tierce's table is not configured. It then has no route
+                // to withdraw.
                 Err(RouterError::Refused { .. }) => return Ok(()),
                 Err(error) => return Err(error),
             }
@@ -296,20 +299,22 @@ impl Session {
         let command = format!("show route {prefix} table {}", table_name(prefix));
         let is_learnt =
             self.query(&command, deadline).await.is_ok_and(|reply| !reply.is_not_found());
-        let mut findings = vec![assess_version(&status), assess_configuration(&protocols, prefix)];
-        findings.extend(assess_kernel_leaks(&protocols, prefix));
-        findings.extend(Assessment::for_peers(&report));
+        let mut assessments =
+            vec![assess_version(&status), assess_configuration(&protocols, prefix)];
+        assessments.extend(assess_kernel_leaks(&protocols, prefix));
+        assessments.extend(Assessment::for_peers(&report));
         for protocol in self.select_export_protocols(protocols, prefix) {
-            // OSPF floods the same LSA to all neighbours.
+            // A BGP peer is named after its protocol. OSPF peers are named by router id, and all of
+            // them count, because OSPF floods the same LSA to every neighbour.
             let belongs_to_protocol =
                 |peer: &&Peer| peer.name == protocol.name || protocol.kind == "OSPF";
             let mut peers = report.peers.iter().filter(belongs_to_protocol);
             let is_withheld =
                 is_learnt && peers.any(|peer| peer.is_up && peer.advertised_metric.is_none());
-            findings.push(assess_graceful_restart(&protocol));
-            findings.push(assess_export_policy(&protocol, prefix, is_withheld));
+            assessments.push(assess_graceful_restart(&protocol));
+            assessments.push(assess_export_policy(&protocol, prefix, is_withheld));
         }
-        Ok(findings)
+        Ok(assessments)
     }
 }
 
@@ -340,8 +345,9 @@ fn assess_configuration(protocols: &[Protocol], prefix: IpNet) -> Assessment {
     Assessment::good(Check::Configuration, format!("routes are learnt into {table}"))
 }
 
-/// Finds other protocols that export everything to the kernel. They would write the ticket's
-/// blackhole route into the forwarding table, and leave it there after the service has moved.
+/// Warns if another BIRD protocol exports all routes to the kernel. That protocol would write the
+/// ticket's blackhole route into the forwarding table, where it could stay after the service has
+/// moved.
 fn assess_kernel_leaks(protocols: &[Protocol], prefix: IpNet) -> Option<Assessment> {
     let tierce_protocol = format!("{}_kernel", table_name(prefix));
     let exports_all = |p: &&Protocol| p.output_filter(family_name(prefix)) == Some("ACCEPT");

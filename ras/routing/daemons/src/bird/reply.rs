@@ -1,7 +1,8 @@
-//! BIRD's replies (core): lines with a four-digit code. In the last line, a space follows the code.
+//! Parses the replies of BIRD's control socket.
 //!
-//! `1007-text` starts a line with that code. A line that starts with a space continues the previous
-//! code. `0000 ` ends a reply. Codes from 8000 up are errors.
+//! A line starts with a four-digit code and a hyphen, as in `1007-text`, or with a space if it has
+//! the same code as the previous line. In the last line of a reply, a space follows the code
+//! instead of the hyphen. Codes from 8000 up are errors.
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Reply {
@@ -21,7 +22,7 @@ pub struct ReplyLine {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Protocol {
     pub name: String,
-    /// `BGP`, `OSPF`, `Kernel`…
+    /// The protocol's type as BIRD prints it, such as `BGP`, `OSPF` or `Kernel`.
     pub kind: String,
     pub is_up: bool,
     /// The trimmed lines below the protocol's summary line.
@@ -106,7 +107,8 @@ impl Reply {
         self.lines.iter().filter_map(|line| parse_line(&line.text)).collect()
     }
 
-    /// Expects the reply to `show ospf state all`. Only type 2 metrics are considered.
+    /// Returns the type 2 metric with which the OSPF router with id `router` announces `prefix`.
+    /// Expects the reply to `show ospf state all`.
     pub fn external_metric(&self, router: &str, prefix: &str) -> Option<u32> {
         let mut in_router_section = false;
         for line in &self.lines {
@@ -152,8 +154,9 @@ impl Protocol {
         self.is_up && self.detail_value("BGP state") == Some("Established")
     }
 
-    /// BGP: the families for which our OPEN asked the neighbour to keep our routes if we die. By
-    /// default, BIRD offers the capability without families, which asks for nothing.
+    /// Returns the address families for which BIRD's OPEN asked the neighbour to keep its routes
+    /// after a failure. Returns `None` for BIRD's default, which offers graceful restart without
+    /// any family.
     pub fn graceful_restart_families(&self) -> Option<&str> {
         let local_capabilities =
             self.details.iter().skip_while(|line| *line != "Local capabilities");

@@ -87,8 +87,9 @@ impl Session {
         self.run_command(&command, deadline).await.map(drop)
     }
 
-    /// ExaBGP uses its own end of the session as the next hop. If that is of the other address
-    /// family, it says "done" and lists the route as announced, but sends nothing.
+    /// With `next-hop self`, ExaBGP uses its local address of the BGP session. For an IPv6 prefix
+    /// on an IPv4 session, ExaBGP reports success but sends nothing, so this check rejects that
+    /// case.
     async fn ensure_self_is_valid_next_hop(
         &mut self,
         prefix: IpNet,
@@ -147,13 +148,13 @@ impl Session {
         prefix: IpNet,
         deadline: Instant,
     ) -> Result<Vec<Assessment>, RouterError> {
-        let mut findings = vec![assess_version(&self.run_command("version", deadline).await?)];
+        let mut assessments = vec![assess_version(&self.run_command("version", deadline).await?)];
         let report = self.query_exports(prefix, deadline).await?;
-        findings.extend(Assessment::for_peers(&report));
-        findings.extend(
+        assessments.extend(Assessment::for_peers(&report));
+        assessments.extend(
             self.query_neighbours(prefix, deadline).await?.iter().map(assess_graceful_restart),
         );
-        Ok(findings)
+        Ok(assessments)
     }
 }
 

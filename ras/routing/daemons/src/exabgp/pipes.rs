@@ -20,16 +20,18 @@ use crate::control_socket::map_open_error;
 use crate::error::RouterError;
 use crate::limits::{MAX_RESPONSE_BYTES, POLL_INTERVAL, READ_CHUNK_BYTES, SYNC_MARKER_COUNT};
 
-/// ExaBGP responds with `done` alone.
+/// One of the two commands that `synchronize` sends. ExaBGP responds with `done` alone.
 const SHORT_MARKER_COMMAND: &str = "# tierce";
-/// ExaBGP responds with one line of text before `done`.
+/// One of the two commands that `synchronize` sends. ExaBGP responds with a line of text, and then
+/// `done`.
 const LONG_MARKER_COMMAND: &str = "version";
 
 #[derive(Debug)]
 pub(super) struct Pipes {
     command_pipe: Sender,
     response_pipe: Receiver,
-    /// A duplicate of the descriptor of `response_pipe`.
+    /// A duplicate of the descriptor of `response_pipe`. It is locked during each command, to
+    /// exclude other Tierce processes.
     lock: File,
     read_buffer: Vec<u8>,
     /// False if the pipe may hold responses to earlier commands.
@@ -93,8 +95,8 @@ impl Pipes {
             self.synchronize(deadline).await?;
         }
         match self.send_and_receive(command, deadline).await? {
-            // The error may belong to a client that has exited. All commands are idempotent, so
-            // retry.
+            // The error may be the response to a command of another client. Resynchronize and send
+            // ours again, which is safe because all commands are idempotent.
             (Terminator::Error, _) if !needs_sync => {
                 self.synchronize(deadline).await?;
                 self.send_and_receive(command, deadline).await

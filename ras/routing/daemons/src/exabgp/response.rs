@@ -25,7 +25,7 @@ pub fn parse_terminator(line: &str) -> Option<Terminator> {
 pub struct Neighbour {
     pub address: String,
     pub is_established: bool,
-    /// Our side asks the neighbour to keep our routes if we die.
+    /// Whether ExaBGP asks this neighbour to keep its routes after ExaBGP fails.
     pub requests_graceful_restart: bool,
     /// Locally enabled unicast address families: `ipv4`, `ipv6`.
     pub families: Vec<String>,
@@ -75,7 +75,8 @@ pub fn peers_with_metrics(neighbours: &[Neighbour], routes: &str, prefix: &str) 
     let peer = |neighbour: &Neighbour| Peer {
         name: neighbour.address.clone(),
         is_up: neighbour.is_established,
-        // ExaBGP also lists routes for neighbours that are down.
+        // Ignore the metric for a neighbour that is down, because ExaBGP lists routes for it that
+        // were never sent.
         advertised_metric: parse_advertised_metric(routes, &neighbour.address, prefix)
             .filter(|_| neighbour.is_established),
     };

@@ -7,11 +7,12 @@ use ipnet::IpNet;
 
 use crate::route::{Route, format_communities};
 
-/// The sequence numbers that we use in a shared route map. They leave room for a final entry of the
-/// operator.
+/// The sequence numbers of Tierce's entries in ospfd's route map. The operator can place other
+/// entries before and after this range.
 const ROUTE_MAP_SEQUENCES: std::ops::Range<u32> = 1_000..60_000;
 
-/// The prefix's route map and its prefix list share this name.
+/// Names the policy object that Tierce creates for `prefix`: a route map in bgpd, or a prefix list
+/// in ospfd.
 pub fn policy_name(prefix: IpNet) -> String {
     format!("tierce-{prefix}")
 }
@@ -20,9 +21,9 @@ pub fn family_name(prefix: IpNet) -> &'static str {
     if prefix.addr().is_ipv4() { "ipv4" } else { "ipv6" }
 }
 
-/// A `network` line with a route map of its own. Typing the line again makes bgpd apply the map at
-/// once; a changed map alone would wait for 5 s.
-pub fn announce_bgp(route: &Route) -> Vec<String> {
+/// Returns the commands that write a route map for the prefix and attach it to a `network` line.
+/// Repeating that line makes bgpd apply the map at once; otherwise bgpd would wait 5 s.
+pub fn bgp_announce_commands(route: &Route) -> Vec<String> {
     let (map, family) = (policy_name(route.prefix), family_name(route.prefix));
     let mut lines =
         vec![format!("route-map {map} permit 10"), format!("set metric {}", route.metric)];
@@ -41,8 +42,8 @@ pub fn announce_bgp(route: &Route) -> Vec<String> {
     lines
 }
 
-/// Removes both the `network` line and its route map.
-pub fn withdraw_bgp(prefix: IpNet) -> Vec<String> {
+/// The commands remove both the `network` line and its route map.
+pub fn bgp_withdraw_commands(prefix: IpNet) -> Vec<String> {
     vec![
         "router bgp".to_owned(),
         format!("address-family {} unicast", family_name(prefix)),
@@ -115,8 +116,9 @@ impl Redistribution {
         candidates.into_iter().find(|sequence| !self.route_map_entries.contains_key(sequence))
     }
 
-    /// An entry for the prefix with its metric. Typing the `redistribute` line again makes ospfd
-    /// apply the map at once; a changed map alone would wait for 5 s.
+    /// Returns the commands that set the prefix's metric in the route map `map`. They repeat the
+    /// `redistribute` line, because ospfd would otherwise wait 5 s before it applies the change.
+    /// Returns `None` if that line is missing or no sequence number is free.
     pub fn announce_commands(&self, map: &str, prefix: IpNet, metric: u32) -> Option<Vec<String>> {
         let list = policy_name(prefix);
         let sequence =

@@ -1,15 +1,15 @@
-//! FRR. We configure route maps in bgpd or ospfd, over the sockets that `vtysh` uses.
+//! Announces routes through FRR, by configuring bgpd or ospfd over the sockets that `vtysh` uses.
 //!
 //! The only interface of bgpd is its command line. A `network` line with its own route map carries
 //! the term. For a newer term, we change the map and repeat the line. That replaces the route in
 //! place, and affects no session and no other route. The commands take well under 1 ms. Then bgpd
 //! batches updates for 50 ms before the neighbour gets them.
 //!
-//! ospfd announces the service's address through `redistribute connected`, for as long as it is on
-//! an interface. One entry in that line's route map sets the metric of the prefix. If the agent
-//! dies, the kernel removes the address when its lifetime ends, and the route goes with it. bgpd
-//! does the same unless `no bgp network import-check` is set. An LSA must not change twice within a
-//! second: neighbours drop the second change and ask for it 5 s later.
+//! ospfd announces the service address through `redistribute connected`, as long as the address is
+//! on an interface. One entry in that line's route map sets the metric of the prefix. If the agent
+//! dies, the kernel removes the address when its lifetime ends, and ospfd withdraws the route. So
+//! does bgpd, unless `no bgp network import-check` is set. If an LSA changes twice within a second,
+//! neighbours drop the second change, which then arrives only 5 s later.
 //!
 //! These commands change only the running configuration. If an operator types `write memory`, the
 //! current term is saved too. After the next restart it is an old term, and newer ones overrule it.
@@ -34,7 +34,7 @@ pub(crate) const DAEMON_NAME: &str = "FRR";
 static FRAMING: Framing = Framing {
     daemon_name: DAEMON_NAME,
     command_terminator: 0,
-    is_response_complete: vty::is_complete,
+    is_response_complete: vty::is_response_complete,
 };
 
 /// FRR returns this status when a `no ...` command finds nothing to remove.
@@ -78,9 +78,9 @@ impl Session {
             RoutingProtocol::Bgp => "bgpd.vty",
             RoutingProtocol::Ospf => "ospfd.vty",
         };
-        let link =
+        let control_socket =
             ControlSocket::connect(&FRAMING, &settings.socket_dir.join(socket), deadline).await?;
-        let mut session = Self { socket: link, settings };
+        let mut session = Self { socket: control_socket, settings };
         session.run_command("enable", deadline).await?;
         Ok(session)
     }
@@ -98,14 +98,14 @@ impl Session {
         }
     }
 
-    /// Adds lines to the running configuration, in one write. The daemon runs them without anything
-    /// in between, so a half-written route map never takes effect.
+    /// Adds lines to the running configuration. They are sent in one write, so that the daemon runs
+    /// them back to back and never applies a half-written route map.
     async fn configure(&mut self, lines: &[String], deadline: Instant) -> Result<(), RouterError> {
         let mut batch = vec!["configure terminal"];
         batch.extend(lines.iter().map(String::as_str));
         batch.push("end");
         let is_batch_complete = |octets: &[u8]| {
-            vty::is_complete(octets) && vty::parse_responses(octets).len() >= batch.len()
+            vty::is_response_complete(octets) && vty::parse_responses(octets).len() >= batch.len()
         };
         let responses = vty::parse_responses(
             &self.socket.run_batch(&batch, is_batch_complete, deadline).await?,
@@ -113,7 +113,8 @@ impl Session {
         for (line, response) in batch.iter().zip(responses) {
             let already_removed = line.starts_with("no ") && response.status == STATUS_NO_CHANGE;
             if response.status != 0 && !already_removed {
-                // The lines after a refused one were refused too, because they lost their section.
+                // Report only the first refusal. Later ones usually follow from it, because a
+                // refused line may have been meant to open their configuration section.
                 return Err(refusal_error(line, Some(response)));
             }
         }
@@ -127,7 +128,7 @@ impl Session {
     ) -> Result<(), RouterError> {
         ensure_supported(route, self.settings.protocol)?;
         let lines = match self.settings.protocol {
-            RoutingProtocol::Bgp => commands::announce_bgp(route),
+            RoutingProtocol::Bgp => commands::bgp_announce_commands(route),
             RoutingProtocol::Ospf => {
                 let map = self.settings.route_map.clone();
                 let redistribution = self.query_redistribution(deadline).await?;
@@ -146,7 +147,7 @@ impl Session {
         deadline: Instant,
     ) -> Result<(), RouterError> {
         let lines = match self.settings.protocol {
-            RoutingProtocol::Bgp => Some(commands::withdraw_bgp(prefix)),
+            RoutingProtocol::Bgp => Some(commands::bgp_withdraw_commands(prefix)),
             RoutingProtocol::Ospf => {
                 let map = self.settings.route_map.clone();
                 self.query_redistribution(deadline).await?.withdraw_commands(&map, prefix)
@@ -226,25 +227,26 @@ impl Session {
         prefix: IpNet,
         deadline: Instant,
     ) -> Result<Vec<Assessment>, RouterError> {
-        let mut findings = vec![assess_version(&self.run_command("show version", deadline).await?)];
+        let mut assessments =
+            vec![assess_version(&self.run_command("show version", deadline).await?)];
         let report = self.query_exports(prefix, deadline).await?;
-        findings.extend(Assessment::for_peers(&report));
+        assessments.extend(Assessment::for_peers(&report));
         match self.settings.protocol {
             RoutingProtocol::Bgp => {
                 let neighbours = self.query_bgp_neighbours(prefix, deadline).await?;
-                findings.extend(neighbours.iter().map(assess_bgp_graceful_restart));
-                findings.extend(neighbours.iter().map(assess_export_policy));
+                assessments.extend(neighbours.iter().map(assess_bgp_graceful_restart));
+                assessments.extend(neighbours.iter().map(assess_export_policy));
             }
             RoutingProtocol::Ospf => {
                 let redistribution = self.query_redistribution(deadline).await?;
-                findings.push(assess_redistribution(&redistribution, &self.settings.route_map));
-                findings.push(assess_ospf_graceful_restart(&redistribution));
+                assessments.push(assess_redistribution(&redistribution, &self.settings.route_map));
+                assessments.push(assess_ospf_graceful_restart(&redistribution));
                 let command = "show ip ospf database router self-originate json";
-                findings
+                assessments
                     .push(assess_stub_link(&self.run_command(command, deadline).await?, prefix));
             }
         }
-        Ok(findings)
+        Ok(assessments)
     }
 }
 
@@ -259,7 +261,8 @@ fn ensure_supported(route: &Route, protocol: RoutingProtocol) -> Result<(), Rout
     };
     let is_ipv6 = !route.prefix.addr().is_ipv4();
     match protocol {
-        // Removing the next hop from the route map later would require knowing its value.
+        // An IPv6 next hop is refused, because a later announcement could not clear it: FRR's
+        // command to remove it from the route map requires the old value.
         RoutingProtocol::Bgp if is_ipv6 && route.next_hop.is_some() => {
             unsupported("an IPv6 next hop", "set it in the route map of the neighbour")
         }

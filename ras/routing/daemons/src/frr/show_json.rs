@@ -7,10 +7,10 @@ use crate::route::Peer;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Neighbour {
-    /// Address or interface.
+    /// The neighbour's IP address, or the interface name for an unnumbered neighbour.
     pub name: String,
     pub is_established: bool,
-    /// Our side asks the neighbour to keep our routes if we die.
+    /// Whether bgpd asks this neighbour to keep its routes after bgpd fails.
     pub requests_graceful_restart: bool,
     /// The queried address family is activated for this neighbour.
     pub has_address_family: bool,
@@ -37,7 +37,8 @@ pub fn parse_bgp_neighbours(json: &str, family: &str) -> Vec<Neighbour> {
     value.as_object().into_iter().flatten().filter_map(parse_entry).collect()
 }
 
-/// `show bgp … neighbors … advertised-routes json`: the metric after all policies.
+/// Returns the MED of `prefix` after all outbound policies. Expects the output of `show bgp …
+/// advertised-routes json`.
 pub fn parse_advertised_metric(json: &str, prefix: IpNet) -> Option<u32> {
     let value: Value = serde_json::from_str(json).ok()?;
     let route = value.get("advertisedRoutes")?.get(prefix.to_string())?;
@@ -61,23 +62,24 @@ pub fn parse_ospf_neighbours(json: &str) -> Vec<Peer> {
     peers
 }
 
-/// `show ip ospf database external … json`: the metric of the prefix's own LSA. The JSON around the
-/// LSAs differs between versions, so we search for them at any depth.
+/// Returns the metric in the external LSA for `prefix`. Expects the output of `show ip ospf
+/// database external … json`. The LSA is searched for at any depth, because the enclosing JSON
+/// differs between FRR versions.
 pub fn parse_external_metric(json: &str, prefix: IpNet) -> Option<u32> {
     let value: Value = serde_json::from_str(json).ok()?;
     let (network, length) = (prefix.network().to_string(), u64::from(prefix.prefix_len()));
     let matches_prefix = |lsa: &Value| {
         lsa["linkStateId"] == network.as_str()
             && lsa["networkMask"] == length
-            // An LSA at MaxAge is being flushed.
+            // Skip an LSA that has reached MaxAge (3,600 s), because it is being withdrawn.
             && lsa["lsaAge"].as_u64().is_some_and(|age| age < 3_600)
     };
     let lsa = find_object(&value, &matches_prefix)?;
     u32::try_from(lsa.get("metric")?.as_u64()?).ok()
 }
 
-/// `show ip ospf database router self-originate json`: the prefix is also announced as a stub link,
-/// which every router prefers to an external route.
+/// Returns true if the router also announces `prefix` as a stub link, which OSPF prefers to any
+/// external route. Expects the output of `show ip ospf database router self-originate json`.
 pub fn has_stub_link(json: &str, prefix: IpNet) -> bool {
     let value: Value = serde_json::from_str(json).unwrap_or_default();
     let (network, mask) = (prefix.network().to_string(), prefix.netmask().to_string());

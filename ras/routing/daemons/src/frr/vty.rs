@@ -8,7 +8,7 @@ pub struct Response {
     pub text: String,
 }
 
-pub fn is_complete(input: &[u8]) -> bool {
+pub fn is_response_complete(input: &[u8]) -> bool {
     matches!(input.last_chunk::<4>(), Some([0, 0, 0, _]))
 }
 
@@ -31,8 +31,15 @@ mod tests {
 
     #[test]
     fn response_ends_with_three_nuls_and_status() {
-        assert!(is_complete(b"\0\0\0\0") && is_complete(b"% Unknown command\n\0\0\0\x02"));
-        assert!(!is_complete(b"") && !is_complete(b"\0\0\0") && !is_complete(b"text\n"));
+        assert!(
+            is_response_complete(b"\0\0\0\0")
+                && is_response_complete(b"% Unknown command\n\0\0\0\x02")
+        );
+        assert!(
+            !is_response_complete(b"")
+                && !is_response_complete(b"\0\0\0")
+                && !is_response_complete(b"text\n")
+        );
         let responses = parse_responses(b"\0\0\0\0% Unknown command\n\0\0\0\x02\0\0\0\0\0\0");
         let responses: Vec<_> = responses.iter().map(|a| (a.status, a.text.as_str())).collect();
         assert_eq!(responses, [(0, ""), (2, "% Unknown command\n"), (0, "")]);

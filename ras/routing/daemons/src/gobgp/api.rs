@@ -18,7 +18,7 @@ pub const SESSION_STATE_ESTABLISHED: i32 = 6;
 
 const TYPE_URL_PREFIX: &str = "type.googleapis.com/apipb.";
 
-/// `google.protobuf.Any`.
+/// An encoded message together with the name of its type (`google.protobuf.Any`).
 #[derive(Clone, PartialEq, Message)]
 pub struct Any {
     #[prost(string, tag = "1")]
@@ -32,7 +32,7 @@ pub struct Family {
     /// 1: IPv4, 2: IPv6.
     #[prost(int32, tag = "1")]
     pub afi: i32,
-    /// 1: unicast.
+    /// The subsequent address family identifier. This crate uses only 1, unicast.
     #[prost(int32, tag = "2")]
     pub safi: i32,
 }
@@ -61,7 +61,7 @@ pub struct NextHopAttribute {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct CommunitiesAttribute {
-    /// RFC 1997.
+    /// RFC 1997 communities, each with the AS number in its upper 16 bits.
     #[prost(uint32, repeated, tag = "1")]
     pub communities: Vec<u32>,
 }
@@ -94,7 +94,7 @@ pub struct AddPathRequest {
     pub path: Option<Path>,
 }
 
-/// A request without a path would delete all paths.
+/// `path` must be set, because GoBGP treats a request without one as "delete all paths".
 #[derive(Clone, PartialEq, Message)]
 pub struct DeletePathRequest {
     #[prost(int32, tag = "1")]

@@ -1,4 +1,4 @@
-//! GoBGP 3. We add and delete a path over gRPC.
+//! Announces routes through GoBGP 3, by adding and deleting paths over its gRPC API.
 //!
 //! If the same source adds a path for the same prefix again, it replaces the old one in place.
 //! GoBGP forgets such paths when it restarts, and keeps them when the agent dies.
@@ -45,7 +45,7 @@ impl Session {
         let endpoint = Endpoint::from_shared(settings.api_url.clone()).map_err(|error| {
             let message =
                 format!("{:?} is not a valid GoBGP API address ({error})", settings.api_url);
-            RouterError::Invalid { reason: message }
+            RouterError::InvalidInput { reason: message }
         })?;
         let unreachable = |error: String| RouterError::Unreachable {
             daemon: DAEMON_NAME,
@@ -67,7 +67,8 @@ impl Session {
         Ok(session)
     }
 
-    /// Collects at most `MAX_PEERS` responses. On the wire, a unary call is a stream of one.
+    /// Collects at most `MAX_PEERS` responses. This also works for unary methods, because gRPC
+    /// encodes their response as a stream of one message.
     async fn call_streaming<Q, A>(
         &mut self,
         method: &'static str,
@@ -226,12 +227,12 @@ impl Session {
     ) -> Result<Vec<Assessment>, RouterError> {
         // GoBGP has no call for its version, but `open` has already used the version 3 API
         // successfully.
-        let mut findings = vec![Assessment::good(Check::Version, "GoBGP 3 answers")];
+        let mut assessments = vec![Assessment::good(Check::Version, "GoBGP 3 answers")];
         let report = self.query_exports(prefix, deadline).await?;
-        findings.extend(Assessment::for_peers(&report));
+        assessments.extend(Assessment::for_peers(&report));
         let neighbours = self.query_neighbours(prefix, deadline).await?;
-        findings.extend(neighbours.iter().map(assess_graceful_restart));
-        Ok(findings)
+        assessments.extend(neighbours.iter().map(assess_graceful_restart));
+        Ok(assessments)
     }
 }
 
@@ -252,7 +253,8 @@ fn assess_graceful_restart(neighbour: &api::Neighbour) -> Assessment {
 
 fn error_from_status(method: &str, status: &Status) -> RouterError {
     let command = method.to_owned();
-    // An error that comes from the daemon itself has no source on our side.
+    // tonic attaches a source error only to a local transport failure, never to a status that the
+    // daemon has sent.
     let is_transport_error = std::error::Error::source(status).is_some();
     match status.code() {
         _ if is_transport_error => RouterError::ConnectionClosed { daemon: DAEMON_NAME, command },
@@ -269,7 +271,8 @@ fn error_from_status(method: &str, status: &Status) -> RouterError {
     }
 }
 
-/// tonic's top-level error says only "transport error".
+/// Returns the message of the innermost source, because tonic's top-level error says only
+/// "transport error".
 fn root_cause_message(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(cause) = error.source() {

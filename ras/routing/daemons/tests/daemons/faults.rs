@@ -1,4 +1,5 @@
-//! Each fault gives a specific error with a next step, and nothing waits past its deadline.
+//! Tests that misconfigured, hung and stopped daemons cause specific errors or preflight results,
+//! and that no call waits past its deadline.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -15,10 +16,10 @@ use super::sites::{SERVICE_V4, SiteDaemon, parse_prefix};
 async fn failed_preflight_checks(site: &SiteDaemon<'_>) -> Vec<Check> {
     let mut router = wait_for_router(site.daemon.clone()).await;
     wait_for_peer_up(&mut router, parse_prefix(SERVICE_V4)).await;
-    let findings = router.preflight(parse_prefix(SERVICE_V4), default_deadline()).await.unwrap();
-    let bad = findings.iter().filter(|finding| finding.grade == Grade::Bad);
-    assert!(bad.clone().all(|finding| !finding.remedy.is_empty()), "{findings:#?}");
-    bad.map(|finding| finding.check).collect()
+    let assessments = router.preflight(parse_prefix(SERVICE_V4), default_deadline()).await.unwrap();
+    let bad = assessments.iter().filter(|assessment| assessment.grade == Grade::Bad);
+    assert!(bad.clone().all(|assessment| !assessment.remedy.is_empty()), "{assessments:#?}");
+    bad.map(|assessment| assessment.check).collect()
 }
 
 #[test]
@@ -81,7 +82,8 @@ fn preflight_finds_graceful_restart_in_exabgp() {
     });
 }
 
-/// Mimics the kernel, which removes the address when its lifetime ends, even if the agent is dead.
+/// Deletes the service address by hand. This simulates the end of its lifetime in the kernel after
+/// the agent has died.
 fn assert_address_removal_withdraws_route(lab: &Lab, site: &SiteDaemon<'_>) {
     lab.run_at_site(async || {
         site.start();
@@ -157,13 +159,14 @@ fn unconfigured_bird_reports_missing_config_and_leaves_no_kernel_route() {
         assert!(
             lab.site_namespace.run_ip(&["route", "delete", SERVICE_V4, "table", "7411"]).is_err()
         );
-        let findings =
+        let assessments =
             router.preflight(parse_prefix(SERVICE_V4), default_deadline()).await.unwrap();
-        let bad = findings.iter().filter(|finding| finding.grade == Grade::Bad);
-        let bad: Vec<Check> = bad.map(|finding| finding.check).collect();
+        let bad = assessments.iter().filter(|assessment| assessment.grade == Grade::Bad);
+        let bad: Vec<Check> = bad.map(|assessment| assessment.check).collect();
         assert_eq!(bad, [Check::Configuration, Check::Peers]);
-        // The other kernel protocol would export the ticket's route into the forwarding table.
-        let weak = findings.iter().find(|finding| finding.grade == Grade::Weak).unwrap();
+        // The fixture's `protocol kernel` exports all routes into the forwarding table, so the
+        // preflight must advise rejecting the ticket's route there.
+        let weak = assessments.iter().find(|assessment| assessment.grade == Grade::Weak).unwrap();
         assert!(weak.remedy.contains("reject"), "{weak}");
     });
 }
@@ -179,11 +182,12 @@ fn exabgp_responses_to_other_clients_are_discarded() {
         for round in 0..5 {
             // Leave four unread error responses in the pipe, ahead of a valid command.
             let mut pipe =
-                std::fs::File::options().write(true).open(lab.path("run/lab.in")).unwrap();
+                std::fs::File::options().write(true).open(lab.file_path("run/lab.in")).unwrap();
             pipe.write_all(b"nonsense\nnonsense\nnonsense\nnonsense\n").unwrap();
             let route = Route::new(parse_prefix(SERVICE_V4), 100 - round);
             if router.announce(&route, default_deadline()).await.is_err() {
-                // The errors arrived during the call. The next call resynchronizes.
+                // The call mistook one of those error responses for its own. A second call must
+                // resynchronize and succeed.
                 router.announce(&route, default_deadline()).await.unwrap();
             }
             wait_for("the route is there", WAIT_TIMEOUT, || {
@@ -198,7 +202,7 @@ fn full_exabgp_pipe_causes_write_timeout() {
     let Some(lab) = Lab::new(&["/usr/sbin/exabgp"]) else { return };
     let site = SiteDaemon::exabgp(&lab, "");
     // A reader that never reads simulates a hung ExaBGP.
-    let pipe = std::fs::File::options().read(true).write(true).open(lab.path("run/lab.in"));
+    let pipe = std::fs::File::options().read(true).write(true).open(lab.file_path("run/lab.in"));
     let mut pipe = pipe.unwrap();
     pipe.write_all(&vec![b'\n'; 65_536]).unwrap();
     lab.run_at_site(async || {

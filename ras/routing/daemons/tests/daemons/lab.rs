@@ -16,7 +16,7 @@ use tierce_routing_daemons::{Daemon, IpNet, Router};
 use tierce_tests::skip::has_root_and_programs;
 use tierce_tests::wait::{Wait, wait_for};
 
-/// Generous: sessions come up within 5 s on an idle machine.
+/// Leaves a wide margin for a busy machine. On an idle one, sessions come up within 5 s.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Enables both BGP (AS 65000) and OSPF, so one neighbour serves all tests.
@@ -100,13 +100,13 @@ impl Lab {
         Some(Self { site_namespace: site, _neighbour_namespace: other, dir, _neighbour: neighbour })
     }
 
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn file_path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
     pub(crate) fn write_file(&self, name: &str, text: &str) -> String {
-        std::fs::write(self.path(name), text).unwrap();
-        self.path(name).display().to_string()
+        std::fs::write(self.file_path(name), text).unwrap();
+        self.file_path(name).display().to_string()
     }
 
     /// Output goes to `NAME.log`.
@@ -145,7 +145,7 @@ impl Lab {
     pub(crate) fn query_neighbour(&self, command: &str) -> Reply {
         let mut socket = None;
         wait_for("the neighbour's socket", WAIT_TIMEOUT, || {
-            socket = UnixStream::connect(self.path("neighbour.ctl")).ok();
+            socket = UnixStream::connect(self.file_path("neighbour.ctl")).ok();
             socket.is_some()
         });
         let mut socket = socket.unwrap();

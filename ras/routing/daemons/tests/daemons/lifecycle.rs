@@ -18,7 +18,8 @@ const INITIAL_E2_METRIC: u32 = 0xff_fffe - 7;
 #[test]
 fn bird_announces_with_the_term_as_med() {
     let Some(lab) = Lab::new(&[]) else { return };
-    // BIRD must not prefer the interface address to the route that carries the term.
+    // Put the service address on an interface too, to check that BIRD still prefers the route that
+    // carries the term.
     lab.site_namespace.run_ip(&["address", "add", SERVICE_V4, "dev", "lo"]).unwrap();
     let site = SiteDaemon::bird(&lab, RoutingProtocol::Bgp, "");
     assert_route_lifecycles(&lab, &site, &[SERVICE_V4, SERVICE_V6], INITIAL_MED);
@@ -124,9 +125,12 @@ async fn assert_route_lifecycle(lab: &Lab, daemon: Daemon, route: &Route, restar
     let name = daemon.name();
     let mut router = wait_for_router(daemon).await;
     wait_for_peer_up(&mut router, prefix).await;
-    let findings = router.preflight(prefix, default_deadline()).await.unwrap();
-    println!("{name}: {findings:#?}");
-    assert!(findings.iter().all(|finding| finding.grade != Grade::Bad), "{findings:#?}");
+    let assessments = router.preflight(prefix, default_deadline()).await.unwrap();
+    println!("{name}: {assessments:#?}");
+    assert!(
+        assessments.iter().all(|assessment| assessment.grade != Grade::Bad),
+        "{assessments:#?}"
+    );
 
     router.announce(&with_metric(newest), default_deadline()).await.unwrap();
     wait_for("the neighbour has the route", WAIT_TIMEOUT, || {

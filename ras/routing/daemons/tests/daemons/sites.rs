@@ -31,8 +31,9 @@ impl<'a> SiteDaemon<'a> {
     }
 
     pub(crate) fn start(&self) {
-        // gobgpd leaves its socket behind and would not start again.
-        let _ = std::fs::remove_file(self.lab.path("gobgp.sock"));
+        // Remove the socket that an earlier gobgpd has left behind, because gobgpd does not start
+        // while it exists.
+        let _ = std::fs::remove_file(self.lab.file_path("gobgp.sock"));
         *self.process.lock().unwrap() = Some(self.lab.spawn_at_site(self.name, &self.command));
     }
 
@@ -44,10 +45,10 @@ impl<'a> SiteDaemon<'a> {
         self.process.lock().unwrap().as_ref().unwrap().send_signal(signal);
     }
 
-    /// BIRD with `options` for its BGP session.
+    /// `options` are inserted into BIRD's `protocol bgp` block. They are ignored for OSPF.
     pub(crate) fn bird(lab: &'a Lab, protocol: RoutingProtocol, options: &str) -> Self {
         let daemon = Daemon::Bird(BirdSettings {
-            socket: lab.path("site.ctl"),
+            socket: lab.file_path("site.ctl"),
             protocol,
             ..BirdSettings::default()
         });
@@ -59,8 +60,10 @@ impl<'a> SiteDaemon<'a> {
 
     /// Omits the lines of `required_config`.
     pub(crate) fn unconfigured_bird(lab: &'a Lab) -> Self {
-        let daemon =
-            Daemon::Bird(BirdSettings { socket: lab.path("site.ctl"), ..BirdSettings::default() });
+        let daemon = Daemon::Bird(BirdSettings {
+            socket: lab.file_path("site.ctl"),
+            ..BirdSettings::default()
+        });
         let kernel = "protocol kernel { ipv4 { export all; }; }";
         lab.write_file(
             "site.conf",
@@ -69,7 +72,8 @@ impl<'a> SiteDaemon<'a> {
         Self::new(lab, daemon, "site", lab.bird_command("site"))
     }
 
-    /// FRR's bgpd; `options` replace its outbound policy.
+    /// Unless `options` is empty, it replaces the lines of `required_config`, so bgpd has no
+    /// outbound policy.
     pub(crate) fn frr_bgp(lab: &'a Lab, options: &str) -> Self {
         let daemon = prepare_frr(lab, RoutingProtocol::Bgp);
         let base = "router bgp 65001\n bgp router-id 10.9.0.1\n \
@@ -99,9 +103,9 @@ impl<'a> SiteDaemon<'a> {
         Self { _zebra: Some(start_zebra(lab)), ..Self::new(lab, daemon, "ospfd", command) }
     }
 
-    /// GoBGP with `options` for its neighbour.
+    /// `options` are appended to the neighbour's section of `gobgp.toml`.
     pub(crate) fn gobgp(lab: &'a Lab, options: &str) -> Self {
-        let api = format!("unix://{}", lab.path("gobgp.sock").display());
+        let api = format!("unix://{}", lab.file_path("gobgp.sock").display());
         let daemon = Daemon::GoBgp(GoBgpSettings { api_url: api.clone() });
         let base = "[global.config]\n  as = 65001\n  router-id = \"10.9.0.1\"\n";
         let ipv6_family = "  [[neighbors.afi-safis]]\n    [neighbors.afi-safis.config]\n      \
@@ -114,20 +118,20 @@ impl<'a> SiteDaemon<'a> {
         Self::new(lab, daemon, "gobgpd", command.map(str::to_owned).into())
     }
 
-    /// ExaBGP with `options` for its neighbour.
+    /// `options` are inserted into the `neighbor` block of `exabgp.conf`.
     pub(crate) fn exabgp(lab: &'a Lab, options: &str) -> Self {
-        std::fs::create_dir(lab.path("run")).unwrap();
+        std::fs::create_dir(lab.file_path("run")).unwrap();
         for pipe in ["run/lab.in", "run/lab.out"] {
             let mode = nix::sys::stat::Mode::from_bits_truncate(0o600);
-            nix::unistd::mkfifo(&lab.path(pipe), mode).unwrap();
+            nix::unistd::mkfifo(&lab.file_path(pipe), mode).unwrap();
         }
-        let daemon = Daemon::ExaBgp(ExaBgpSettings { pipe_path_prefix: lab.path("run/lab") });
+        let daemon = Daemon::ExaBgp(ExaBgpSettings { pipe_path_prefix: lab.file_path("run/lab") });
         let required =
             daemon.required_config(parse_prefix(SERVICE_V4)).replace("UPSTREAM", "10.9.0.2");
         let required = required.replace("ROUTER", "10.9.0.1").replace("ADDRESS", "10.9.0.1");
         let both = format!("ipv4 unicast; ipv6 unicast; }}\n {options}");
         let config = lab.write_file("exabgp.conf", &required.replace("ipv4 unicast; }", &both));
-        let root = lab.path("").display().to_string();
+        let root = lab.file_path("").display().to_string();
         let env_vars = ["exabgp_api_pipename=lab", "exabgp_daemon_user=root"];
         let program = ["/usr/sbin/exabgp", "--root", &root, &config];
         let command = ["/usr/bin/env"].iter().chain(&env_vars).chain(&program);
@@ -169,7 +173,7 @@ fn prepare_frr(lab: &Lab, protocol: RoutingProtocol) -> Daemon {
     for address in [SERVICE_V4, SERVICE_V6] {
         lab.site_namespace.run_ip(&["address", "add", address, "dev", "lo"]).unwrap();
     }
-    Daemon::Frr(FrrSettings { socket_dir: lab.path(""), protocol, ..FrrSettings::default() })
+    Daemon::Frr(FrrSettings { socket_dir: lab.file_path(""), protocol, ..FrrSettings::default() })
 }
 
 /// bgpd and ospfd learn the interface addresses from zebra.
@@ -177,12 +181,12 @@ fn start_zebra(lab: &Lab) -> DaemonProcess {
     lab.write_file("zebra.conf", "hostname site\n");
     let zebra = lab.spawn_at_site("zebra", &frr_command(lab, "zebra"));
     // A daemon that does not find zebra's socket retries only after 10 s.
-    wait_for("zebra listens", WAIT_TIMEOUT, || lab.path("zserv.api").exists());
+    wait_for("zebra listens", WAIT_TIMEOUT, || lab.file_path("zserv.api").exists());
     zebra
 }
 
 fn frr_command(lab: &Lab, name: &str) -> Vec<String> {
-    let file = |file_name: &str| lab.path(file_name).display().to_string();
+    let file = |file_name: &str| lab.file_path(file_name).display().to_string();
     vec![
         format!("/usr/lib/frr/{name}"),
         "--log=stdout".to_owned(),

@@ -8,9 +8,10 @@
 //! step handles one input (`receive.rs` handles packets), and then reconciles the designated
 //! router, the adjacencies and the LSAs to flood.
 //!
-//! We originate LSAs only when we are *attached*: a neighbour floods them, and the area has a path
-//! back to us. Before that, routers would accept an LSA without links, and then drop a better one
-//! that follows within a second. So a new adjacency needs just one LSA of each kind, without delay.
+//! The speaker originates LSAs only when it is *attached*: a neighbour floods them, and the area
+//! has a path back to this host. A router-LSA sent earlier would lack the link to that neighbour,
+//! and routers would drop the corrected LSA if it followed within a second. By waiting, the speaker
+//! needs to send each LSA only once.
 //!
 //! A prefix keeps its newest term even after it is withdrawn. So a late command from an older grant
 //! cannot announce it again.
@@ -114,7 +115,7 @@ pub enum InterfaceState {
 }
 
 impl InterfaceState {
-    /// The spelling in logs.
+    /// Returns the state's name as it appears in logs.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Down => "down",
@@ -181,7 +182,7 @@ impl Speaker {
     ///
     /// # Errors
     ///
-    /// Returns `OspfError::Invalid` if `config` fails validation.
+    /// Returns `OspfError::InvalidConfig` if `config` fails validation.
     pub fn new(config: OspfConfig, now: Instant, epoch: u32) -> Result<Self, OspfError> {
         config.validate()?;
         Ok(Self {
@@ -304,8 +305,6 @@ impl Speaker {
         &self.anomalies
     }
 
-    // ---- Commands --------------------------------------------------------------------------
-
     fn announce(&mut self, prefix: Ipv4Net, term: OspfTerm, metric: Metric) {
         let known = self.routes.get(&prefix).map(|route| route.term);
         if let Some(known) = known.filter(|known| *known > term) {
@@ -367,8 +366,6 @@ impl Speaker {
         }
     }
 
-    // ---- Time ------------------------------------------------------------------------------
-
     fn handle_timers(&mut self, now: Instant) {
         let Some(link) = self.link else { return };
         let is_dead = |_: &Ipv4Addr, neighbour: &mut Neighbour| now >= neighbour.dead_at;
@@ -419,8 +416,6 @@ impl Speaker {
         self.next_hello_at = Some(self.next_hello_at.map_or(earliest, |at| at.min(earliest)));
     }
 
-    // ---- Reconciliation --------------------------------------------------------------------
-
     fn reconcile(&mut self, now: Instant) {
         let Some(link) = self.link else {
             self.database.forget_instances();
@@ -444,8 +439,8 @@ impl Speaker {
             self.send_lsas(now, link, self.flood_destination(), &floods);
         }
         self.database.remove_flushed(self.neighbours.values().any(Neighbour::is_synchronizing));
-        // A single conflict may stem from an LSA of an earlier run in a partitioned part of the
-        // area.
+        // Only repeated LSA conflicts indicate a duplicate router id. A single conflict may come
+        // from an LSA of an earlier run that survived in a partitioned part of the area.
         let duplicate = Anomaly::DuplicateRouterId { from: None };
         if self.database.max_conflict_count() > 1 {
             self.report_anomaly(duplicate);
@@ -455,7 +450,8 @@ impl Speaker {
         self.try_finish_shutdown(now, link);
     }
 
-    /// A shutdown finishes as soon as all LSAs are flushed, or can no longer be.
+    /// A shutdown finishes when all LSAs are flushed, when no neighbour is left to flood the
+    /// flushes, or when the shutdown deadline has passed.
     fn try_finish_shutdown(&mut self, now: Instant, link: LinkInfo) {
         let is_done = |deadline: Instant| {
             now >= deadline || self.database.has_no_instances() || !self.is_attached()
@@ -547,8 +543,6 @@ impl Speaker {
         }));
         lsa::encode_router_body(FLAG_H, &links)
     }
-
-    // ---- Sending ---------------------------------------------------------------------------
 
     fn local_params(&self, link: LinkInfo) -> LocalParams {
         let options = self.config.area_options();

@@ -123,8 +123,9 @@ impl Speaker {
         let sequence = self.sequence_seed;
         let neighbour =
             self.neighbours.entry(id).or_insert_with(|| Neighbour::new(now, id, from, sequence));
-        // A duplicate id, or a new address. We accept it only after the old address has gone
-        // silent.
+        // A known router id from another address means that the id is used twice, or that the
+        // router has a new address. Ignore the hello until the neighbour at the old address has
+        // timed out.
         if neighbour.address != from {
             return;
         }

@@ -45,7 +45,8 @@ impl FakeRouter {
         }
     }
 
-    /// Acts as master. The whole database fits one description.
+    /// The fake router is always the master of the exchange, and sends its whole database in one
+    /// description.
     fn handle_description(&mut self, theirs: &DatabaseDescription) -> Vec<Body<'static>> {
         let (flags, headers) = match theirs.flags & DD_INIT {
             DD_INIT => {

@@ -149,8 +149,8 @@ pub fn verify(header: &Header, octets: &[u8], keys: &[Key]) -> Result<Option<u32
     }
 }
 
-/// The Internet checksum over a packet without its own field and the eight octets of
-/// authentication.
+/// Computes the Internet checksum of a packet, leaving out the checksum field and the eight
+/// authentication octets (RFC 2328 appendix A.3.1).
 fn checksum(packet: &[u8]) -> u16 {
     let parts = [&packet[..12], &packet[14..16], &packet[HEADER_LEN..]];
     let words = parts.iter().flat_map(|part| part.chunks(2));

@@ -40,11 +40,11 @@ pub struct LsaKey {
 /// An LSA's header, which names one instance of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LsaHeader {
-    /// Seconds since it was originated; [`MAX_AGE`] takes it out of the area.
+    /// Seconds since the instance was originated. At [`MAX_AGE`], routers remove the LSA.
     pub age: u16,
     pub options: u8,
     pub key: LsaKey,
-    /// The higher, the newer.
+    /// Of two instances of an LSA, the one with the higher number is newer.
     pub sequence: i32,
     /// Fletcher checksum over everything but the age.
     pub checksum: u16,
@@ -124,9 +124,9 @@ impl LsaHeader {
         self.age == MAX_AGE
     }
 
-    /// Returns `Greater` if `self` is the newer instance (RFC 2328 section 13.1). The age matters
-    /// only if one of the two is being flushed: self-originated instances never differ in age alone
-    /// otherwise.
+    /// Returns `Greater` if `self` is the newer instance (RFC 2328 section 13.1). Unlike the RFC,
+    /// this ignores ages below MaxAge. That is enough, because the speaker compares only its own
+    /// LSAs, and each of their instances has a new sequence number.
     pub fn cmp_instance(&self, other: &Self) -> Ordering {
         let rank = |header: &Self| (header.sequence, header.checksum, header.is_max_age());
         rank(self).cmp(&rank(other))
@@ -184,8 +184,9 @@ impl<'a> Lsa<'a> {
     }
 }
 
-/// The body of a router-LSA. Links have the maximum cost, so that even a router that ignores the
-/// H-bit finds no path through us. The cost of the path *to* us is set by the other routers.
+/// Links to routers and transit networks get the maximum cost, so that even a router that ignores
+/// the H-bit avoids paths through this host. The cost of the path *to* this host is set by the
+/// other routers.
 pub fn encode_router_body(flags: u8, links: &[RouterLink]) -> Vec<u8> {
     let mut body = vec![flags, 0];
     body.extend_from_slice(&(links.len() as u16).to_be_bytes());
@@ -229,7 +230,8 @@ fn fletcher_checksum(lsa: &[u8]) -> [u8; 2] {
     let trailing_len = (lsa.len() - 17) as u32 % 255;
     let first = (trailing_len * a + 255 - b) % 255;
     let second = (510 - a - first) % 255;
-    // 255 is as good as 0 in these sums, and a checksum must not be 0 (section 12.1.7).
+    // The sums are modulo 255, so 255 can replace 0. A checksum of 0 is not allowed (RFC 2328
+    // section 12.1.7).
     [first, second].map(|octet| if octet == 0 { 255 } else { octet as u8 })
 }
 

@@ -1,8 +1,9 @@
 //! OSPFv2 packets (RFC 2328 appendix A.3): decoders that never panic, and encoders for our packets.
 //!
 //! Decoding has three steps: [`Header::decode`], then [`auth::verify`], then [`Body::decode`]. Each
-//! can refuse a packet for a different reason, and an operator needs to know which. A decoder never
-//! allocates more than the received octets can hold, whatever their counts claim.
+//! can refuse a packet for a different reason, and an operator needs to know which. A decoder
+//! allocates memory in proportion to the packet's real size, never according to a count field in
+//! it.
 
 pub mod auth;
 pub mod lsa;
@@ -20,10 +21,10 @@ pub const ALL_D_ROUTERS: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 6);
 
 pub const HEADER_LEN: usize = 24;
 
-/// The area accepts AS-external-LSAs, so it is neither stub nor NSSA.
+/// Options bit: the area accepts AS-external-LSAs, so it is neither stub nor NSSA.
 pub const OPTION_E: u8 = 0x02;
 
-/// Option: the area is an NSSA.
+/// Options bit: the area is an NSSA (RFC 3101).
 pub const OPTION_N: u8 = 0x08;
 
 /// Marks the first database description of an exchange.

@@ -73,8 +73,8 @@ pub fn count_stale_responses<'a>(
     responses.into_iter().filter(is_stale).count()
 }
 
-/// Considers gaps that end within `from..=to`, or are still open at `to`. `responses` must be
-/// sorted by arrival.
+/// Returns the longest time without a response. Considers gaps that end within `from..=to`, or are
+/// still open at `to`. `responses` must be sorted by arrival.
 pub fn longest_gap(
     responses: &[ServiceResponse],
     from: MonotonicTime,

@@ -1,5 +1,5 @@
-//! One clock for all of the demo: `CLOCK_MONOTONIC`, which the demo's service stamps its answers
-//! with too. All processes run on one machine, so their times can be compared.
+//! The clock of demos and drills, `CLOCK_MONOTONIC`. The demo's service timestamps its responses
+//! with the same clock. It runs on the same machine, so the times are comparable.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The additional expectations that a drill's file sets.
+//! Checks a finished drill against the pass criteria in its drill file: a maximum outage and a
+//! minimum score.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::format::format_duration;
 pub struct Expectations {
     /// The name of the drill's file. Empty if the drill has no file.
     pub name: String,
-    /// Free text from the file's author.
+    /// What the drill is meant to confirm, as free text. The report shows it as the aim.
     pub hypothesis: Option<String>,
     pub max_outage: Option<Duration>,
     pub min_score: Option<u32>,

@@ -16,9 +16,11 @@ use crate::html::timeline::{Bar, BarKind, Timeline, Track};
 use crate::html::{render_document, status_badge};
 use crate::table::Tone;
 
-/// About half a pixel. A wider minimum could look like an overlap.
+/// A fraction of the time axis, about half a pixel. With a wider minimum, short bars could appear
+/// to overlap those of another site.
 const MIN_BAR_WIDTH: f64 = 0.0005;
-/// Responses are drawn as one bar if their gap is within the larger of these two limits.
+/// Consecutive responses are drawn as one bar if they are at most this far apart, or at most
+/// `MERGE_GAP_PERIODS` polling periods.
 const MERGE_GAP_MS: f64 = 60.0;
 const MERGE_GAP_PERIODS: f64 = 2.5;
 const MIN_LABELED_GAP_MS: f64 = 100.0;
@@ -31,7 +33,10 @@ pub fn render_html(report: &Report) -> String {
     };
     let body = html! {
         main.report {
-            h1 { "tierce " (title) ": " (status_badge(result_paint(report.passed()), report.verdict.as_str())) }
+            h1 {
+                "tierce " (title) ": "
+                (status_badge(result_tone(report.passed()), report.verdict.as_str()))
+            }
             p { (report.summary) "." }
             p.dim { (format_run_metadata(report)) }
             @if let Some(aim) = &report.aim { p { "Aim: " (aim) } }
@@ -57,7 +62,9 @@ pub fn render_html(report: &Report) -> String {
             @if !report.loss_forecasts.is_empty() { (render_site_losses(report)) }
             h2 { "Figures" }
             div.scroll { table {
-                @for (name, value) in statistics_rows(report) { tr { th { (name) } td.w { (value) } } }
+                @for (name, value) in statistics_rows(report) {
+                    tr { th { (name) } td.w { (value) } }
+                }
             } }
             details {
                 summary { "All events" }
@@ -72,12 +79,12 @@ pub fn render_html(report: &Report) -> String {
     render_document(&html! { title { "tierce " (title) ": " (report.verdict.as_str()) } }, &body)
 }
 
-fn result_paint(passed: bool) -> Tone {
+fn result_tone(passed: bool) -> Tone {
     if passed { Tone::Good } else { Tone::Bad }
 }
 
 fn result_badge(passed: bool) -> Markup {
-    status_badge(result_paint(passed), if passed { "ok" } else { "FAILED" })
+    status_badge(result_tone(passed), if passed { "ok" } else { "FAILED" })
 }
 
 fn format_run_metadata(report: &Report) -> String {
@@ -179,7 +186,11 @@ fn render_checks(title: &str, checks: &[Check]) -> Markup {
         @if !checks.is_empty() {
             h2 { (title) }
             div.scroll { table { @for check in checks {
-                tr { td { (check.name) } td { (result_badge(check.passed())) } td.w { (check.outcome) } }
+                tr {
+                    td { (check.name) }
+                    td { (result_badge(check.passed())) }
+                    td.w { (check.outcome) }
+                }
             } } }
         }
     }
@@ -210,7 +221,12 @@ fn render_site_losses(report: &Report) -> Markup {
                 td { (loss.site) }
                 td { (loss.ticket) }
                 td { (loss.next_holder.as_deref().unwrap_or("nobody")) }
-                td { (status_badge(result_paint(loss.unattended), if loss.unattended { "yes" } else { "no" })) }
+                td {
+                    (status_badge(
+                        result_tone(loss.unattended),
+                        if loss.unattended { "yes" } else { "no" },
+                    ))
+                }
                 td.n { (loss.predicted_ms.map_or_else(|| "open".to_owned(), format_millis)) }
                 td.w { (loss.reason) @if !loss.remedy.is_empty() { "; next: " (loss.remedy) } }
             } }
@@ -231,7 +247,9 @@ fn render_phases(report: &Report) -> Markup {
                 td.n { (index + 1) }
                 td { (phase.name) }
                 td { (phase.site) ", term " (phase.term) }
-                @for time in [phase.rto_ms, phase.predicted_ms, phase.bound_ms, phase.allowance_ms] {
+                @for time in [
+                    phase.rto_ms, phase.predicted_ms, phase.bound_ms, phase.allowance_ms,
+                ] {
                     td.n { (format!("{time:.0} ms")) }
                 }
                 td.n { (phase.format_lost_writes()) }

@@ -1,25 +1,24 @@
-//! The observations, the verdict and the report, which the demo and the drills share.
+//! Evaluates and reports the runs of the demo and of drills.
 //!
-//! Both must be judged by the same standard. So they share the clock, the detection of overlaps and
-//! gaps, the phases with their predictions, the score and the report. They differ only in what they
-//! do to the cluster.
+//! The demo and the drills differ only in what they do to the cluster. They share this code so that
+//! both are judged by the same standard.
 //!
 //! | module | what it does |
 //! |---|---|
 //! | `clock` | one clock for everything that is compared |
-//! | `analysis` | overlap, stale answers, gaps: pure |
-//! | `phase` | a prediction, and whether it was met: pure |
-//! | `writes` | acknowledged writes that were lost: pure |
-//! | `score` | points out of a hundred: pure |
-//! | `expectations` | additional limits from a drill's file: pure |
+//! | `analysis` | overlaps, stale responses and outages |
+//! | `phase` | a prediction, and whether it was met |
+//! | `writes` | acknowledged writes that were lost |
+//! | `score` | points out of a hundred |
+//! | `expectations` | additional limits from a drill's file |
 //! | `timeline` | the event log, printed live and kept for the report |
 //! | `report` | the complete result, written to report.json and read back |
-//! | `html`, `junit` | the report in other forms |
+//! | `html`, `junit`, `text` | the report in other forms |
 //! | `publish` | saving and printing the report at the end of a drill |
 //! | `query` | asynchronous requests to daemons |
 //!
 //! Invariants:
-//! - A verdict is `passed` only if there is evidence. Silence proves nothing.
+//! - A verdict is `passed` only if there is evidence. A run that observed nothing fails.
 //! - Any overlap makes the score zero.
 //! - Input from a file has a size limit, and reaches a page or a terminal only as plain text.
 
@@ -37,7 +36,8 @@ pub mod text;
 pub mod timeline;
 pub mod writes;
 
-/// Later events are still printed, but are left out of the report.
+/// A report keeps at most this many events. Later ones are still printed.
 pub const MAX_EVENTS: usize = 10_000;
-/// Applies when a report is read. A ten-minute demo needs less than a tenth of this.
+/// A larger report file is rejected when it is read. A ten-minute demo needs less than a tenth of
+/// this.
 pub const MAX_REPORT_BYTES: u64 = 64 * 1024 * 1024;

@@ -23,8 +23,9 @@ pub fn most_reliable_plan(plans: impl IntoIterator<Item = PlanView>) -> Option<P
     plans.into_iter().min_by_key(|plan| (known_start_duration(plan).is_none(), plan.outage_ms))
 }
 
-/// An unmeasured stop is estimated as half a start, capped by its budget. `default_start` is used
-/// if the plan does not know the start's duration.
+/// Estimates the likely outage of a move. For a stop that was never measured, the plan assumes the
+/// full stop budget; this replaces it with half the duration of a start, if that is shorter.
+/// `default_start` is used if the plan does not know the start's duration.
 pub fn typical_outage(plan: &PlanView, default_start: Duration) -> Duration {
     let known = known_start_duration(plan);
     let budgets = plan.steps.iter().filter(|s| s.kind == PlanStepKind::BudgetedStop);
@@ -41,7 +42,7 @@ pub fn typical_outage(plan: &PlanView, default_start: Duration) -> Duration {
 pub struct OutagePrediction {
     /// The median: the outage is as likely to be longer as shorter.
     pub typical: Duration,
-    /// The upper bound. Budgets stand in for steps that were never measured.
+    /// The upper bound. A step that was never measured is assumed to use its full time budget.
     pub max: Duration,
     /// Explains to the reader how `max` was derived.
     pub basis: String,
@@ -61,11 +62,12 @@ pub struct ActivePhase {
     /// The site that served when the phase started.
     pub initial_site: String,
     pub initial_term: u64,
-    /// If this is `initial_site`, the term must stay the same. Otherwise the term must grow.
+    /// The site that must serve at the end of the phase. If it is `initial_site`, the term must
+    /// stay the same; otherwise the term must grow.
     pub expected_site: String,
     pub prediction: OutagePrediction,
-    /// The tolerance that is added to the predicted maximum.
-    pub allowance: Duration,
+    /// The phase still passes if its outage exceeds `prediction.max` by at most this much.
+    pub allowed_overrun: Duration,
 }
 
 #[derive(Clone, Debug)]
@@ -79,7 +81,7 @@ pub struct PhaseOutcome {
     pub failures: Vec<String>,
     /// In chronological order.
     pub milestones: Vec<Milestone>,
-    /// `None` if the run makes no numbered writes.
+    /// `None` if the run does not check for lost writes.
     pub writes: Option<WriteStats>,
 }
 
@@ -109,7 +111,8 @@ pub struct PhaseReport {
     #[serde(default)]
     #[serde(rename = "most_ms")]
     pub bound_ms: f64,
-    /// Tolerance on top of the bound, because processes share machines and observers poll.
+    /// How far the outage may exceed `bound_ms` without failing the phase. This absorbs scheduling
+    /// delays on a busy machine, and the observers' polling interval.
     pub allowance_ms: f64,
     /// Explains how the bound was derived.
     #[serde(rename = "prediction")]
@@ -125,7 +128,7 @@ pub struct PhaseReport {
     #[serde(default)]
     #[serde(rename = "layers")]
     pub milestones: Vec<Milestone>,
-    /// `None` if the run makes no numbered writes.
+    /// `None` if the run does not check for lost writes.
     #[serde(default)]
     pub writes: Option<WriteStats>,
 }
@@ -151,7 +154,7 @@ impl ActivePhase {
         if !self.expects_same_site() && outcome.term <= self.initial_term {
             failures.push("there was no new grant".to_owned());
         }
-        let limit = self.prediction.max + self.allowance;
+        let limit = self.prediction.max + self.allowed_overrun;
         if outcome.longest_outage > limit {
             let (gap, limit) = (fractional_ms(outcome.longest_outage), fractional_ms(limit));
             failures.push(format!("{gap:.0} ms without service, {limit:.0} ms allowed"));
@@ -164,7 +167,7 @@ impl ActivePhase {
             rto_ms: fractional_ms(outcome.longest_outage),
             predicted_ms: fractional_ms(self.prediction.typical),
             bound_ms: fractional_ms(self.prediction.max),
-            allowance_ms: fractional_ms(self.allowance),
+            allowance_ms: fractional_ms(self.allowed_overrun),
             bound_basis: self.prediction.basis,
             expected_site: self.expected_site,
             site: outcome.site,
@@ -201,7 +204,8 @@ impl PhaseReport {
         self.writes.map_or("-".to_owned(), |writes| writes.format_loss())
     }
 
-    /// Includes the allowance, and ignores all other failures of the phase.
+    /// True if the outage was at most `bound_ms` plus `allowance_ms`. The phase may still have
+    /// failed for another reason.
     pub fn is_outage_within_bound(&self) -> bool {
         self.rto_ms <= self.bound_ms + self.allowance_ms
     }
@@ -226,7 +230,7 @@ mod tests {
                 max: Duration::from_millis(100),
                 basis: "the plan".to_owned(),
             },
-            allowance: Duration::from_millis(50),
+            allowed_overrun: Duration::from_millis(50),
         };
         let (gap, site) = (Duration::from_millis(gap_ms), site.to_owned());
         let (failures, milestones) = (Vec::new(), Vec::new());

@@ -1,5 +1,5 @@
-//! Queries daemons over their control sockets during other work, with a time limit on each query. A
-//! command that sends one request and only waits for it uses `crate::client`.
+//! Asynchronous requests to daemons, for demos and drills that do other work meanwhile. Each
+//! request has a time limit. Ordinary commands use the blocking `crate::client` instead.
 
 use std::path::Path;
 use std::time::Duration;
@@ -44,7 +44,8 @@ pub async fn call_daemon<C: ControlCall>(
     })
 }
 
-/// With `linearizable`, the status is at least as recent as the ledger.
+/// Fetches the daemon's status. With `linearizable`, it reflects every decision that the ledger had
+/// committed before this call.
 ///
 /// # Errors
 ///

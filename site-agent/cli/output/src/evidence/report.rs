@@ -72,7 +72,8 @@ pub struct SiteLossForecast {
     pub predicted_ms: Option<u64>,
     #[serde(rename = "why")]
     pub reason: String,
-    /// The step towards an unattended failover. It is empty if there is nothing to repair.
+    /// What the operator must change to make this takeover unattended. Empty if nothing needs to
+    /// change.
     #[serde(rename = "next")]
     pub remedy: Remedy,
 }
@@ -93,7 +94,8 @@ pub struct RecordCounts {
     /// Records that the demo's client was scheduled to write.
     #[serde(rename = "wanted")]
     pub due: u64,
-    /// A record can be sent only while the service's name resolves.
+    /// Records that the client sent. This can be less than `due`, because it sends only while the
+    /// service's DNS name resolves.
     pub sent: u64,
     pub answered: u64,
     /// Responses to the witness's requests, which are separate from the client's records.
@@ -144,7 +146,8 @@ pub struct Report {
     /// The parts of a real failover that a trial did not exercise.
     #[serde(rename = "not_tried")]
     pub untested: Vec<String>,
-    /// Filled only by the drill that predicts losses without causing any.
+    /// Empty unless the drill only predicts the effects of losing each site, without injecting a
+    /// fault.
     #[serde(rename = "losses")]
     pub loss_forecasts: Vec<SiteLossForecast>,
     pub sites: Vec<String>,
@@ -171,7 +174,7 @@ pub struct Report {
     /// Digest of the part of the configuration that is equal at all sites.
     #[serde(rename = "digest")]
     pub config_digest: Option<String>,
-    /// As `user@host`.
+    /// Who started the run, as `user@host`.
     pub operator: String,
     /// RFC 3339, in UTC.
     pub started: String,
@@ -186,7 +189,7 @@ pub struct Report {
     pub leftovers: Option<String>,
     #[serde(rename = "again")]
     pub rerun_command: String,
-    /// Counts datagrams between the demo's members.
+    /// Datagrams that were forwarded between the demo's members.
     pub datagrams_carried: u64,
     /// Datagrams that an injected network cut dropped.
     pub datagrams_cut: u64,
@@ -251,9 +254,9 @@ impl Report {
         self.instances.extend(spans);
     }
 
-    /// Sets the verdict and the summary of a run that has its own client. To pass, all
-    /// `planned_phases` must have passed, and the witness must have seen the service without
-    /// overlap.
+    /// Sets the verdict and the summary of a run that has filled `records`. The run passes if all
+    /// `planned_phases` have passed, and the witness has seen the service without any overlap or
+    /// stale response.
     pub fn decide_verdict(&mut self, planned_phases: usize) {
         let passed = self.phases.iter().filter(|p| p.passed).count();
         let records = self.records.unwrap_or_default();

@@ -1,12 +1,12 @@
-//! The score, out of a hundred: safety 40, RTO 20, RPO 15, switch back 10, observability 10,
-//! deviation 5. Any overlap makes it zero.
+//! Scores a drill out of 100 points: safety 40, RTO 20, RPO 15, switch back 10, observability 10,
+//! and deviation from the prediction 5. Any overlap makes the total zero.
 //!
-//! RTO and RPO count the phases that have kept their bounds: the outage that was predicted, and the
-//! loss that was allowed.
+//! RTO points are proportional to the phases whose outage stayed within its limit. RPO points are
+//! proportional to the phases that lost no more writes than allowed.
 //!
-//! A part may not apply: without numbered writes, the RPO cannot be measured. Its weight is then
-//! spread over the other parts, and the score says so. A part that applies but was not observed
-//! gets no points.
+//! A part may not apply: for example, the RPO cannot be measured if the drill writes nothing. Its
+//! weight is then spread over the other parts. A part that applies but was not observed gets no
+//! points.
 
 use std::fmt::Write as _;
 
@@ -161,7 +161,8 @@ fn round_to_tenth(x: f64) -> f64 {
     (x * 10.0).round() / 10.0
 }
 
-/// How far the outage exceeded its bound, as a fraction of the allowance, capped at 1.
+/// Returns how far the outage exceeded `bound_ms`, as a fraction of the tolerated excess
+/// `allowance_ms`. The result is at most 1.
 fn overrun_fraction(p: &PhaseReport) -> f64 {
     let overrun_ms = (p.rto_ms - p.bound_ms).max(0.0);
     if overrun_ms == 0.0 { 0.0 } else { (overrun_ms / p.allowance_ms.max(1.0)).min(1.0) }
@@ -191,10 +192,10 @@ mod tests {
     use super::*;
 
     fn phase_with_outage(rto_ms: f64) -> PhaseReport {
-        let (most_ms, allowance_ms) = (100.0, 100.0);
+        let (bound_ms, allowance_ms) = (100.0, 100.0);
         PhaseReport {
             rto_ms,
-            bound_ms: most_ms,
+            bound_ms,
             allowance_ms,
             writes: Some(writes_with_loss(0)),
             ..PhaseReport::default()

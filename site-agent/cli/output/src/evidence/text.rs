@@ -82,7 +82,8 @@ fn write_phases(out: &mut String, report: &Report) {
     }
     let width =
         report.phases.iter().map(|phase| phase.name.chars().count()).max().unwrap_or(0).max(16);
-    // The allowance is the same for all phases, so lost writes can take its column.
+    // If writes were checked, show the lost ones in place of the allowance column. The allowance is
+    // the same for all phases, so it is then printed once below the table.
     let has_writes = report.phases.iter().any(|phase| phase.writes.is_some());
     let last_column = if has_writes { "writes lost" } else { "allowance" };
     let _ = writeln!(

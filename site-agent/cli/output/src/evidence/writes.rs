@@ -11,7 +11,7 @@ use super::clock::{MonotonicTime, fractional_ms};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct WriteStats {
-    /// Counts only this phase.
+    /// The number of writes that were acknowledged during this phase.
     pub acknowledged: u64,
     /// Acknowledged writes first found missing after this phase. `None` if the store could not be
     /// read.
@@ -25,8 +25,8 @@ pub struct WriteStats {
 }
 
 impl WriteStats {
-    /// A phase also fails if nothing could be verified: the store was unreadable, or no write was
-    /// acknowledged.
+    /// Returns why the writes fail the phase, if they do: too many were lost, or nothing could be
+    /// verified because the store was unreadable or no write was acknowledged.
     pub fn failure_reason(&self) -> Option<String> {
         match self.lost {
             None => Some("the writes could not be read back".to_owned()),
@@ -55,8 +55,9 @@ pub struct WriteAudit {
 }
 
 impl WriteAudit {
-    /// Ends a phase. `acknowledged` has all writes so far, oldest first. Take it before you read
-    /// `stored`, or the newest writes look lost.
+    /// Computes the statistics of the phase that has just ended. `acknowledged` lists all
+    /// acknowledged writes of the run, oldest first. The caller must collect that list before it
+    /// reads `stored`, or the newest writes would look lost.
     pub fn audit_phase(
         &mut self,
         acknowledged: &[(u64, MonotonicTime)],
@@ -87,7 +88,7 @@ mod tests {
     fn lost_write_counts_once_and_unverifiable_phase_fails() {
         let written: Vec<_> = (1..=6).map(|n| (n, MonotonicTime(n * 1_000_000))).collect();
         let mut audit = WriteAudit::default();
-        // 9 is stored, but its acknowledgement never came.
+        // Write 9 is stored but was never acknowledged, so the audit must ignore it.
         let first = audit.audit_phase(&written[..4], Some(&[1, 2, 9].into()), 2);
         assert_eq!(
             first,

@@ -9,7 +9,8 @@ use maud::{Markup, Render, html};
 const TRACK_HEIGHT_PX: usize = 18;
 const CHAR_WIDTH_PX: f64 = 7.0;
 
-/// A chart of stacked tracks. Renders as two cells of a `.lane`: the track names and the SVG.
+/// A chart of stacked tracks. It renders as a list of track names and an SVG, which the caller must
+/// wrap in an element with the CSS class `lane`.
 #[derive(Debug)]
 pub struct Timeline {
     /// The text for screen readers.
@@ -99,7 +100,9 @@ impl Bar {
         let fill = (self.kind == BarKind::Overlap).then_some("url(#hatch)");
         html! {
             rect.(self.kind) fill=[fill] x=(format_percent(self.left)) y=(y)
-                width=(format_percent(self.width)) height=(height) rx="3" { title { (self.tooltip) } }
+                width=(format_percent(self.width)) height=(height) rx="3" {
+                title { (self.tooltip) }
+            }
             @if let Some(label) = label {
                 text x=(format_percent(self.left)) dx="4" y=(y + height - 3) { (label) }
             }
@@ -138,7 +141,8 @@ impl Render for Timeline {
     }
 }
 
-/// The hatching of overlaps, which a style sheet cannot define. A page includes it once.
+/// Defines the SVG pattern that fills `BarKind::Overlap` bars, which CSS cannot define. A page with
+/// such bars must include it once.
 pub fn overlap_hatch_pattern() -> Markup {
     html! {
         svg.hatch aria-hidden="true" {

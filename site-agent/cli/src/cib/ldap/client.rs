@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use tierce_ldap::{Error, MAX_CIB_BYTES, SiteTree};
 use tierce_remedy::{Remedy, Verb, remedy};
-use tierce_sys::process::{CaptureLimit, Runner};
+use tierce_sys::process::{CaptureLimit, ProgramRunner};
 
 use crate::failure::Failure;
 use crate::format::{escape_controls, format_duration};
@@ -18,7 +18,7 @@ use crate::{CliContext, codes, pki};
 const RECORDS_PER_BATCH: usize = 100;
 const MAX_ERROR_BYTES: usize = 4096;
 
-// The result codes of RFC 4511, which both programs exit with.
+// `ldapsearch` and `ldapmodify` use these LDAP result codes (RFC 4511) as their exit codes.
 const SIZE_LIMIT_EXCEEDED: i32 = 4;
 const STRONGER_AUTH_REQUIRED: i32 = 8;
 const REFERRAL: i32 = 10;
@@ -81,7 +81,7 @@ impl LdapDirectory {
         &self.url.dn
     }
 
-    /// The site's entries, or `None` if its entry does not exist.
+    /// Reads the site's LDAP entry and its children. Returns `None` if that entry does not exist.
     pub(super) fn read_tree(&self, ctx: &CliContext) -> Result<Option<SiteTree>, Failure> {
         let mut text = String::new();
         for (scope, class) in [("base", "tierceSite"), ("one", "tierceObject")] {
@@ -138,11 +138,11 @@ impl LdapDirectory {
         command.envs(self.ca_file.iter().map(|file| ("LDAPTLS_CACERT", file)));
         let timeout: Duration =
             ctx.globals.timeout.unwrap_or(tierce_output::limits::DEFAULT_IDLE_TIMEOUT);
-        let runner = Runner {
+        let runner = ProgramRunner {
             stdin: input.as_bytes(),
             stdout: CaptureLimit::Head(MAX_CIB_BYTES),
             stderr: CaptureLimit::Head(MAX_ERROR_BYTES),
-            ..Runner::foreground(timeout)
+            ..ProgramRunner::foreground(timeout)
         };
         let (code, message) = match runner.output(&mut command).await {
             Ok(out) if out.status.success() => {

@@ -191,8 +191,9 @@ fn run_import(ctx: &CliContext, args: &ImportArgs) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// Restores the site's secrets into `stored` and validates the result. `--force` overrides the
-/// review's objections, but not missing secrets or an invalid CIB.
+/// Fills the redacted secrets of `stored` with their values in `current`, and validates the result.
+/// `--force` overrides the problems from `find_objections`, but not a missing secret or an invalid
+/// CIB.
 fn prepare_import(
     stored: Document,
     current: &Document,
@@ -215,7 +216,8 @@ fn prepare_import(
         return Err(directory.failure(codes::CONFIG, &message, next));
     }
     ensure_valid(None, &doc)?;
-    // Stamp the site's current version, so that a push detects any change made after this review.
+    // Give the file the site's current version, so that `tierce cluster push` refuses it if the
+    // site's configuration changes in the meantime.
     Version { num_updates: 0, ..cib_version(current) }.write_to(&mut doc);
     Ok(doc)
 }

@@ -17,7 +17,7 @@ pub(super) use show::{ReportArgs, list_drills, print_report, print_schedule};
 
 use super::limits::{BLOCKED_DAYS_FILE, DEFAULT_DRILLS_DIR, DEFAULT_REPORTS_DIR, MAX_DRILL_FILES};
 use super::reports::{ReportStore, already_running_error, try_lock_dir};
-use super::schedule::{self as calendar, NextRun, RunHistory};
+use super::schedule::{self, NextRun, RunHistory};
 use super::spec::DrillSpec;
 use super::{OutputOptions, check_readiness, run_drill, unknown_drill_failure};
 use crate::CliContext;
@@ -47,7 +47,7 @@ pub(super) fn report_store(dir: Option<PathBuf>) -> ReportStore {
 
 /// A `.toml` file in the drill directory, with the result of loading it.
 struct DrillFile {
-    file: PathBuf,
+    path: PathBuf,
     drill: Result<DrillSpec, Failure>,
 }
 
@@ -64,7 +64,8 @@ impl ScheduledDrill {
     }
 }
 
-/// Sorted by path. An invalid file or a duplicate drill name yields an entry with an error.
+/// Loads the drill files of `dir` or of the default directory, sorted by path. An invalid file or a
+/// duplicate drill name does not fail the call, but yields an entry that holds the error.
 fn load_drill_files(dir: Option<&Path>) -> Result<Vec<DrillFile>, Failure> {
     let drills_dir = dir.unwrap_or(Path::new(DEFAULT_DRILLS_DIR));
     let entries = match std::fs::read_dir(drills_dir) {
@@ -92,11 +93,11 @@ fn load_drill_files(dir: Option<&Path>) -> Result<Vec<DrillFile>, Failure> {
     for file in files {
         let drill = DrillSpec::load(&file).and_then(|drill| {
             match drill_files.iter().find(|e| e.has_same_name(&drill)) {
-                Some(other) => Err(duplicate_name_failure(&drill, &other.file)),
+                Some(other) => Err(duplicate_name_failure(&drill, &other.path)),
                 None => Ok(drill),
             }
         });
-        drill_files.push(DrillFile { file, drill });
+        drill_files.push(DrillFile { path: file, drill });
     }
     Ok(drill_files)
 }
@@ -142,19 +143,21 @@ fn compute_schedule(
     history.last_run_at = history.last_run_at.max(site::last_started_at(&drill.name));
     let now = in_drill_time_zone(&drill, now);
     let next =
-        calendar::next_run(schedule, &drill.blocked_days, history, drill.max_duration(), &now);
+        schedule::next_run(schedule, &drill.blocked_days, history, drill.max_duration(), &now);
     let due = next.is_due(&now);
     Some(ScheduledDrill { drill, history, next_run: next, is_due: due })
 }
 
-/// The zone was validated when the file was loaded, so the fallback to UTC is not expected.
+/// Converts `at` to the time zone of the drill's schedule. The fallback to UTC should never apply,
+/// because the zone was validated when the drill file was loaded.
 fn in_drill_time_zone(drill: &DrillSpec, at: Timestamp) -> Zoned {
     at.to_zoned(
-        calendar::resolve_time_zone(drill.schedule.as_ref()).unwrap_or(jiff::tz::TimeZone::UTC),
+        schedule::resolve_time_zone(drill.schedule.as_ref()).unwrap_or(jiff::tz::TimeZone::UTC),
     )
 }
 
-/// A bare name is looked up in the default drill directory.
+/// Loads `file` if it exists. Otherwise a bare name such as `web` is looked up as `web.toml` in the
+/// default drill directory.
 fn load_by_path_or_name(file: &Path) -> Result<DrillSpec, Failure> {
     if file.is_file() {
         return DrillSpec::load(file);
@@ -180,7 +183,7 @@ pub(super) fn run_file(
 ) -> Result<Exit, Failure> {
     let drill = load_by_path_or_name(file)?;
     let now = in_drill_time_zone(&drill, Timestamp::now());
-    let blocked = calendar::blocked_reason(&drill.blocked_days, &now, drill.max_duration());
+    let blocked = schedule::blocked_reason(&drill.blocked_days, &now, drill.max_duration());
     if let Some(reason) = blocked.filter(|_| drill.level.moves_ticket() && !even_blocked) {
         return Err(Failure::new(
             codes::INVALID_STATE,
@@ -197,7 +200,7 @@ pub(super) fn run_file(
 /// Ensures that only one drill file runs at a time. Fails if another process holds the lock.
 fn acquire_run_lock(reports: &ReportStore) -> Result<nix::fcntl::Flock<std::fs::File>, Failure> {
     reports.create_root()?;
-    let lock = try_lock_dir(reports.root()).map_err(|e| reports.write_error(&e))?;
+    let lock = try_lock_dir(reports.root()).map_err(|e| reports.unwritable_failure(&e))?;
     lock.ok_or_else(already_running_error)
 }
 
@@ -208,7 +211,8 @@ fn run_and_record(
 ) -> Result<Exit, Failure> {
     let report_dir = reports.create_run_dir(&drill.name)?;
     let output = OutputOptions { report_dir: Some(report_dir.clone()), keep_lab_dir: false };
-    // Record the date first, because another node may become the active one during the drill.
+    // Record the start time in the CIB before running. Another node may become the active one
+    // during the drill, and must not find the same drill still due.
     let name = &drill.name;
     let before = drill
         .schedule
@@ -218,7 +222,8 @@ fn run_and_record(
         site::record_start_time(name, Some(Timestamp::now()));
     }
     let result = run_drill(ctx, drill, &output);
-    // A drill that was refused stays due.
+    // If the stored reports show no new run, the drill was refused. Restore the previous start
+    // time, so that the drill stays due.
     if let Some((_, last)) =
         before.filter(|(local_last, _)| *local_last == reports.run_history(name).last_run_at)
     {

@@ -100,7 +100,7 @@ fn file_row(entry: DrillFile, reports: &ReportStore) -> Vec<Cell> {
     let drill = match entry.drill {
         Ok(drill) => drill,
         Err(e) => {
-            let file = entry.file.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            let file = entry.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let mut row: Vec<Cell> = vec![file.into()];
             row.extend(["", "", ""].map(Cell::from));
             row.push(Cell::with_tone(&format!("file refused: {}", e.view.error), Tone::Bad));
@@ -123,7 +123,7 @@ fn file_row(entry: DrillFile, reports: &ReportStore) -> Vec<Cell> {
 }
 
 fn file_json(entry: DrillFile, reports: &ReportStore) -> Value {
-    let file = entry.file;
+    let file = entry.path;
     match entry.drill {
         Err(e) => json!({ "file": file, "error": e.view.error }),
         Ok(drill) => {
@@ -191,7 +191,7 @@ pub(in super::super) fn print_schedule(
     Ok(if invalid.is_empty() { Exit::Ok } else { Exit::Unhealthy(codes::CONFIG) })
 }
 
-/// If no drill is due, names the next one.
+/// Prints the drills that are due. If there are none, the text output names the next one.
 pub(super) fn print_due(ctx: &CliContext, scheduled: &[ScheduledDrill]) -> Result<(), Failure> {
     let due: Vec<&ScheduledDrill> = scheduled.iter().filter(|p| p.is_due).collect();
     if ctx.out.is_machine_readable() {
@@ -207,7 +207,8 @@ pub(super) fn print_due(ctx: &CliContext, scheduled: &[ScheduledDrill]) -> Resul
     ctx.out.print(&format_schedule(&due, ctx.out.uses_colour()))
 }
 
-/// A report that is selected by drill name, or by default, is followed by the trend of recent runs.
+/// Implements `tierce drill report`. Unless the report was selected by its path, the output also
+/// shows the trend of the drill's recent runs. The JUnit and HTML formats have no trend.
 pub(in super::super) fn print_report(ctx: &CliContext, args: ReportArgs) -> Result<Exit, Failure> {
     let reports = report_store(args.reports_dir);
     let is_path = |name_or_path: &PathBuf| {

@@ -1,5 +1,5 @@
-//! Makes a scheduled drill run once per site: on the active node, which records the date in the
-//! CIB.
+//! Makes a scheduled drill run only once at a site with several nodes. Only the node with the
+//! active agent runs drills, and it records each start time in the CIB for the other nodes.
 
 use std::path::PathBuf;
 
@@ -38,7 +38,8 @@ pub(super) fn is_active_node() -> bool {
     }
 }
 
-/// Reads the time from the CIB, so it covers runs on any node. `None` if unset or unavailable.
+/// Returns when `drill` last started on any node of this site, according to the CIB. Returns `None`
+/// if no time is recorded or the CIB is unavailable.
 pub(super) fn last_started_at(drill: &str) -> Option<Timestamp> {
     let cib = Document::parse(call_node(&node_socket()?, GetCib).ok()?).ok()?;
     let name = last_run_property(drill);
@@ -46,8 +47,8 @@ pub(super) fn last_started_at(drill: &str) -> Option<Timestamp> {
     pair.attr("value")?.parse().ok()
 }
 
-/// Stores the time in the CIB for the other nodes. `None` clears it. A failure only prints a
-/// warning.
+/// Stores the start time of `drill` in the CIB, where the other nodes can read it. `None` clears
+/// the stored time. A failure only prints a warning.
 pub(super) fn record_start_time(drill: &str, at: Option<Timestamp>) {
     let Some(socket) = node_socket() else { return };
     let at = at.map(|at| at.to_string());

@@ -83,7 +83,7 @@ fn query_and_prepare(
 
 /// `tierce drill run --check`: runs the preflight checks without starting the trial.
 pub(super) fn check_readiness(ctx: &CliContext, drill: &DrillSpec) -> Result<Exit, Failure> {
-    let (_, PreparedTrial { checks, not_tried, .. }) =
+    let (_, PreparedTrial { checks, untested_items: not_tried, .. }) =
         query_and_prepare(&local::client(ctx), drill)?;
     let (ticket, passed) = (drill.ticket(), all_passed(&checks));
     if ctx.out.is_machine_readable() {
@@ -139,8 +139,8 @@ pub(super) fn run(
     let (mut steps, mut elapsed_ms, mut done) = (Vec::new(), 0.0, false);
     let on_event = |event| {
         match event {
-            // A real start between the preflight and the registration could not have aborted the
-            // trial, so check again.
+            // The agent aborts a trial on a real start only once the trial has registered. A real
+            // start may have begun since the preflight, so check again that this site is a standby.
             TrialEvent::Registered => {
                 let current =
                     query_member(&client, drill.ticket()).map_err(TrialAbort::AgentQueryFailed)?;
@@ -204,7 +204,8 @@ fn rerun_command(drill: &DrillSpec) -> String {
     })
 }
 
-/// Has the verdict "aborted", because this version remains on disk if the process is killed.
+/// Builds the report that is saved before the trial starts. Its verdict is "aborted", because it
+/// stays on disk only if this process is killed.
 fn initial_report(
     drill: &DrillSpec,
     observation: &MemberObservation,
@@ -222,7 +223,7 @@ fn initial_report(
         rerun_command: rerun_command(drill),
         scope: Some(DrillScope { ticket, from, to, hypothesis }),
         preflight: prepared.checks.clone(),
-        untested: prepared.not_tried.clone(),
+        untested: prepared.untested_items.clone(),
         config_digest: Some(observation.status.config_digest.clone()),
         ..Report::new(DRILL_REPORT_KIND, drill.level.as_str(), drill.level.number())
     }
@@ -240,13 +241,14 @@ fn supervise_trial(
     let (event_tx, mut events) = mpsc::unbounded_channel();
     let (pid_tx, pid_rx) = std::sync::mpsc::channel();
     let spec = spec.clone();
-    // The new PID namespace applies to this thread's children, and the thread's exit kills the
-    // trial.
+    // Start the trial from a dedicated thread, because `unshare` puts all later children of the
+    // calling thread into the new PID namespace. The thread must outlive the trial, because its
+    // exit sends the parent-death signal.
     let thread = std::thread::spawn(move || {
         unshare(CloneFlags::CLONE_NEWPID)?;
         let mut command = Command::new(std::env::current_exe()?);
         command.arg0(TRIAL_PROGRAM_NAME).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let blocked = trial_process::init_signal_set();
+        let blocked = trial_process::init_process_signals();
         // SAFETY: runs in the child between fork and exec, and only makes two system calls.
         unsafe {
             command.pre_exec(move || {
@@ -286,7 +288,7 @@ fn supervise_trial(
 /// A step of the trial that a real recovery would also perform.
 struct RecoveryStep {
     name: String,
-    /// Measured from the start of the first such step.
+    /// When the step ended, counted from the start of the first recovery step.
     end_ms: f64,
 }
 
@@ -300,7 +302,7 @@ fn predict_recovery_phase(
         (&observation.status.member, observation.status.worst_takeover_ms as f64);
     let granted =
         RecoveryStep { name: "the ticket is granted (calculated)".to_owned(), end_ms: 0.0 };
-    let layers: Vec<Milestone> = [granted]
+    let milestones: Vec<Milestone> = [granted]
         .iter()
         .chain(steps)
         .map(|step| Milestone {
@@ -318,7 +320,7 @@ fn predict_recovery_phase(
     };
     PhaseReport {
         name: "recovery (trial)".to_owned(),
-        rto_ms: layers.last().map_or(takeover, |layer| layer.after_ms),
+        rto_ms: milestones.last().map_or(takeover, |milestone| milestone.after_ms),
         predicted_ms: takeover + last.unwrap_or(0) as f64,
         bound_ms: takeover + fractional_ms(prepared.total_start_timeout) + probing,
         bound_basis: "the longest takeover, and the last real start or the timeouts".to_owned(),
@@ -326,7 +328,7 @@ fn predict_recovery_phase(
         site: site.clone(),
         term: prepared.spec.term,
         passed: true,
-        milestones: layers,
+        milestones,
         ..PhaseReport::default()
     }
 }
@@ -348,15 +350,17 @@ fn format_recovery_estimate(
     if observation.ticket.policy.mode != Some(FailoverMode::Auto) {
         message += "; add the time until an operator grants the ticket";
     }
-    if prepared.tried_parts < prepared.total_parts {
+    if prepared.included_component_count < prepared.total_component_count {
         message += "; add the resources that were not tried";
     }
     message
 }
 
-/// A trial moves nothing, so the parts of the usual score do not apply.
+/// Scores a trial by its success, by how much of the service it started, and by whether it probed
+/// the service. The usual drill score does not apply, because a trial moves no ticket.
 fn score_trial(passed: bool, prepared: &PreparedTrial) -> Score {
-    let (tried, total, spec) = (prepared.tried_parts, prepared.total_parts, &prepared.spec);
+    let (tried, total, spec) =
+        (prepared.included_component_count, prepared.total_component_count, &prepared.spec);
     let is_probed = !spec.probes.is_empty() || spec.data_commands.is_some();
     let parts = [
         ("start", 50.0, 1.0, "every step must pass".to_owned()),

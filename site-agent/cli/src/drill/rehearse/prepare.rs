@@ -14,7 +14,7 @@ use tierce_agent::runner::trial::{Trial, TrialResource};
 use tierce_api::check::Check;
 use tierce_api::control::{CopyState, StatusView, TicketState, TicketView};
 use tierce_config::{Config, TicketConfig};
-use tierce_sys::process::Runner;
+use tierce_sys::process::ProgramRunner;
 use tierce_ticket::data::Unit;
 
 use super::super::limits::{
@@ -32,10 +32,11 @@ use super::trial_process::{DataCommands, TrialSpec};
 pub(super) struct PreparedTrial {
     pub(super) checks: Vec<Check>,
     pub(super) spec: TrialSpec,
-    /// A part is either the ticket's data or one of its resources.
-    pub(super) tried_parts: usize,
-    pub(super) total_parts: usize,
-    pub(super) not_tried: Vec<String>,
+    /// The number of components that the trial will start. Each of the ticket's resources is one
+    /// component, and so is its data.
+    pub(super) included_component_count: usize,
+    pub(super) total_component_count: usize,
+    pub(super) untested_items: Vec<String>,
     /// The mount points that are empty in the trial.
     pub(super) hidden_mounts: Vec<String>,
     pub(super) total_start_timeout: Duration,
@@ -65,10 +66,10 @@ pub(super) fn prepare(
     let parts = trial.and_then(|trial| {
         let data = trial.data.iter().map(|_| "the data");
         let tried: Vec<&str> = data.chain(trial.resources.iter().map(TrialResource::id)).collect();
-        prepared.tried_parts = tried.len();
-        prepared.total_parts = tried.len() + trial.skipped_resources.len();
+        prepared.included_component_count = tried.len();
+        prepared.total_component_count = tried.len() + trial.skipped_resources.len();
         prepared.total_start_timeout = trial.total_start_timeout();
-        prepared.not_tried.clone_from(&trial.skipped_resources);
+        prepared.untested_items.clone_from(&trial.skipped_resources);
         match (tried.is_empty(), trial.skipped_resources.is_empty()) {
             (false, _) => Ok(format!("it starts {}", tried.join(", "))),
             (true, true) => Err(TrialObstacle::NoResources(path.to_owned())),
@@ -77,17 +78,18 @@ pub(super) fn prepare(
     });
     prepared.checks.push(check("parts", parts));
     prepared
-        .not_tried
+        .untested_items
         .extend(ticket.address.iter().map(|_| "the address on its interface".to_owned()));
-    prepared.not_tried.extend(ticket.routes().first().map(|_| "the route".to_owned()));
-    prepared.not_tried.extend(ticket.dns.iter().map(|_| "the DNS update".to_owned()));
+    prepared.untested_items.extend(ticket.routes().first().map(|_| "the route".to_owned()));
+    prepared.untested_items.extend(ticket.dns.iter().map(|_| "the DNS update".to_owned()));
 
     let scratch = drill.scratch_dir.clone().unwrap_or_else(|| DEFAULT_SCRATCH_DIR.into());
     let space = check_scratch_space(&scratch, ticket);
     let scratch_bytes = space.as_ref().map_or(0, |(bytes, _)| *bytes);
     prepared.checks.push(check("disk space", space.map(|(_, summary)| summary)));
 
-    // An overlay keeps its file system busy, so a resource could not hand that disk over.
+    // Hide the directories that Filesystem resources mount. An overlay on one would keep its file
+    // system busy, so the resource could not hand the disk over to another site.
     let all = config.tickets.iter().flat_map(|ticket| &ticket.resources);
     let mounting = all.filter(|resource| resource.agent.ends_with(":Filesystem"));
     let resource_mounts: Vec<PathBuf> =
@@ -103,7 +105,7 @@ pub(super) fn prepare(
         |probe: &&ProbeTarget| probe.site.as_ref().is_none_or(|site| *site == config.site);
     let (probes, others): (Vec<_>, Vec<_>) = drill.probes.iter().partition(is_local);
     prepared
-        .not_tried
+        .untested_items
         .extend(others.iter().map(|probe| format!("{probe} (it probes another site)")));
     prepared.spec = TrialSpec {
         config_path: path.to_owned(),
@@ -184,7 +186,8 @@ fn check_scratch_space(
         return Err(TrialObstacle::ScratchInMemory(scratch_dir));
     }
     let free = disk.blocks_available() * disk.block_size() as u64;
-    // Without a directory, only the size of the file system limits the snapshot.
+    // The size of the data is unknown (`None`) if the data driver has no `directory` parameter. The
+    // trial then gets the largest scratch file system that is allowed.
     let data = match &ticket.data {
         Some(data) => {
             data.params.get("directory").and_then(|directory| disk_usage_bytes(directory))
@@ -210,8 +213,8 @@ fn check_scratch_space(
     }
 }
 
-/// Leaves half of the free space for production. The error is the minimum size, if that does not
-/// fit.
+/// Returns the size of the scratch file system in bytes. It takes at most half of `free`, to leave
+/// room for production. If that is too little, the error holds the minimum size needed.
 fn scratch_size(data_bytes: Option<u64>, free: u64) -> Result<u64, u64> {
     let min_bytes =
         data_bytes.map_or(0, |data_bytes| data_bytes + data_bytes / 8) + TRIAL_MIN_SPARE_BYTES;
@@ -223,9 +226,10 @@ fn scratch_size(data_bytes: Option<u64>, free: u64) -> Result<u64, u64> {
     }
 }
 
-/// `du` fails if the store removes a file meanwhile, but it still prints the sum.
+/// Measures `directory` with `du`. The exit status is ignored, because `du` fails if the data store
+/// removes a file during the scan, but still prints the total.
 fn disk_usage_bytes(directory: &str) -> Option<u64> {
-    let runner = Runner::foreground(Duration::MAX);
+    let runner = ProgramRunner::foreground(Duration::MAX);
     let out = runner.blocking_output(Command::new("du").args(["-skL", "--", directory])).ok()?;
     let kib: u64 = String::from_utf8_lossy(&out.stdout).split('\t').next()?.parse().ok()?;
     Some(kib * 1024)
@@ -244,8 +248,8 @@ fn holder_addresses(ticket: &TicketConfig) -> BTreeSet<IpAddr> {
     all.filter(|address| !address.is_loopback()).collect()
 }
 
-/// Maps the ticket's DNS name to this site's addresses, and other probed names to their current
-/// ones.
+/// Returns lines for the trial's /etc/hosts. The ticket's DNS name maps to this site's addresses.
+/// Every other name in `probed` maps to the addresses that it resolves to now.
 fn hosts_file_entries<'a>(ticket: &TicketConfig, probed: impl Iterator<Item = &'a str>) -> String {
     let (mut lines, mut ticket_name) = (String::new(), "");
     if let Some(dns) = &ticket.dns {

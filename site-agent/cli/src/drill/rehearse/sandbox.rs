@@ -24,13 +24,15 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use nix::unistd::pivot_root;
 use tierce_gate::vip::VipManager;
-use tierce_sys::process::Runner;
+use tierce_sys::process::ProgramRunner;
 
-/// Every machine has this directory, and no data store uses it.
+/// The mount point of the scratch file system. This directory exists on every machine, and mounting
+/// over it hides no files of a data store.
 pub(super) const SCRATCH_MOUNT: &str = "/sys/fs";
 /// The data driver writes its snapshot here.
 pub(super) const SNAPSHOT_DIR: &str = "/sys/fs/snapshot";
-/// Temporary files while the machine's file systems are read-only.
+/// The snapshot step keeps temporary files here, because the machine's own file systems are
+/// read-only for it.
 pub(super) const TEMP_DIR: &str = "/sys/fs/tmp";
 
 /// Only these types are visible in a trial. Others are remote, or are kernel interfaces.
@@ -78,8 +80,8 @@ fn create_dir_like(path: &Path, template: &fs::Metadata) -> Result<()> {
 pub(super) struct ScratchFs(File);
 
 impl ScratchFs {
-    /// Also moves this process into a new mount namespace, in which only the scratch file system is
-    /// writable.
+    /// Creates and mounts a file system of size `bytes`, with its backing file in `backing_dir`.
+    /// This process moves into a new mount namespace, in which all other mounts are read-only.
     pub(super) fn create(backing_dir: &Path, bytes: u64) -> Result<Self> {
         let file =
             tempfile::tempfile_in(backing_dir).map_err(error_context(backing_dir.display()))?;
@@ -89,17 +91,19 @@ impl ScratchFs {
         let mut format = Command::new("mkfs.ext4");
         format.env("PATH", "/usr/sbin:/sbin:/usr/bin").args(["-q", "-m0", "-b4096"]);
         format.args(["-O", "^has_journal,^resize_inode", "-E", "nodiscard,lazy_itable_init"]);
-        let out = Runner::foreground(Duration::MAX).blocking_output(format.arg(&device));
+        let out = ProgramRunner::foreground(Duration::MAX).blocking_output(format.arg(&device));
         let out = out.map_err(error_context("mkfs.ext4 of e2fsprogs"))?;
         if !out.status.success() {
             return Err(Error::other(String::from_utf8_lossy(&out.stderr).into_owned()));
         }
         unshare(CloneFlags::CLONE_NEWNS).map_err(error_context("making a mount namespace"))?;
-        // Private: no mount passes between the trial and the machine.
+        // Make all mounts private, so that no mount or unmount propagates between the trial and the
+        // machine.
         mount_fs("", Path::new("/"), "", MsFlags::MS_REC | MsFlags::MS_PRIVATE, "")?;
         make_mounts_read_only()
             .map_err(error_context("making the mounts read-only, which needs Linux 5.12"))?;
-        // Without barriers, the trial's commits do not flush the disk under the real standby.
+        // `nobarrier` keeps the trial's fsyncs from flushing the physical disk, which would slow
+        // the real standby.
         mount_fs(
             &device,
             Path::new(SCRATCH_MOUNT),
@@ -121,7 +125,8 @@ impl ScratchFs {
     }
 }
 
-/// The device detaches itself when nothing has it open or mounted.
+/// Attaches `file` to a free loop device, and returns the open device and its path. The device
+/// detaches itself once it is neither open nor mounted.
 fn attach_loop_device(file: &File) -> Result<(File, String)> {
     const AUTOCLEAR_AND_DIRECT_IO: u32 = 4 | 16;
     let control = File::open("/dev/loop-control")?;
@@ -171,8 +176,9 @@ pub(super) fn mount_visibility(
     visibility
 }
 
-/// Cuts this process off from the machine. It must have one thread, and run after
-/// [`ScratchFs::create`]. `copies` are the paths that the snapshot replaces.
+/// Isolates this process from the machine's network, IPC and files. The process must be
+/// single-threaded, and must be in the mount namespace of [`ScratchFs::create`]. Each path in
+/// `copies` is replaced by its snapshot.
 pub(super) fn enter(mounts: &[PathBuf], copies: &[PathBuf], addresses: &[IpAddr]) -> Result<()> {
     let namespaces = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS;
     unshare(namespaces).map_err(error_context("making namespaces"))?;
@@ -192,7 +198,8 @@ pub(super) fn enter(mounts: &[PathBuf], copies: &[PathBuf], addresses: &[IpAddr]
     populate_dev(&root.join("dev"))?;
     mount_fs("proc", &root.join("proc"), "proc", MsFlags::MS_RDONLY, "")?;
 
-    // After the change of the root, links in the paths of the copies resolve inside the trial.
+    // Change the root before mounting the copies, so that symbolic links in their paths resolve
+    // inside the sandbox.
     let old_root = Path::new("/sys");
     pivot_root(&root, &under_root(&root, old_root)).map_err(error_context("changing the root"))?;
     std::env::set_current_dir("/")?;
@@ -214,9 +221,11 @@ pub(super) fn enter(mounts: &[PathBuf], copies: &[PathBuf], addresses: &[IpAddr]
     Ok(())
 }
 
-/// The store's user created the copy and chose its path, and root runs programs in the trial. The
-/// copy may therefore cover only a target that this user owns. Mounting through descriptors
-/// prevents either path from being swapped after the check.
+/// Bind-mounts the snapshot `copy` over `target`.
+///
+/// The data store's user created the copy and chose its path, and could thus replace a program that
+/// root runs in the trial. To prevent this, the copy must belong to root or to the owner of
+/// `target`. Mounting through descriptors prevents either path from being swapped after the check.
 fn mount_copy(copy: &Path, target: &Path) -> Result<()> {
     let open = |path: &Path| File::options().read(true).custom_flags(libc::O_PATH).open(path);
     let link = |file: &File| format!("/proc/self/fd/{}", file.as_raw_fd());
@@ -234,10 +243,12 @@ fn under_root(root: &Path, path: &Path) -> PathBuf {
     root.join(path.strip_prefix("/").unwrap_or(path))
 }
 
-/// A read-only bind mount would let the trial connect to the machine's sockets. An overlay has
-/// inodes of its own, so its sockets, pipes and locks lead nowhere.
+/// Mounts an overlay of `point` at `target`, with its changes stored in `layer`.
+///
+/// A read-only bind mount would still let the trial connect to the machine's Unix sockets. An
+/// overlay has its own inodes, so it shares no sockets, pipes or locks with the machine.
 fn mount_overlay(point: &Path, target: &Path, layer: &Path) -> Result<()> {
-    // Another mount may hide this one.
+    // Skip a mount point that is unreachable, for example because another mount covers its parent.
     let Ok(template) = fs::metadata(point) else { return Ok(()) };
     if !template.is_dir() {
         // Containers mount single files, such as /etc/hosts.
@@ -247,15 +258,16 @@ fn mount_overlay(point: &Path, target: &Path, layer: &Path) -> Result<()> {
     create_dir_like(&layer.join("upper"), &template)?;
     fs::create_dir(layer.join("work"))?;
     fs::create_dir_all(target)?;
-    // The name of the mount point may have a comma or a colon.
+    // Pass the lower directory as ".", because its path may contain a comma or a colon, which are
+    // separators in overlay options.
     std::env::set_current_dir(point)?;
     let layer = layer.display();
     let options = format!("lowerdir=.,upperdir={layer}/upper,workdir={layer}/work,redirect_dir=on");
     mount_fs("overlay", target, "overlay", MsFlags::MS_NODEV, &options)
 }
 
-/// Recreates the layout of /run, because services expect the directories from boot. /run/systemd is
-/// skipped, or init scripts would call systemd.
+/// Recreates the layout of /run under `root`, because services expect the directories that are
+/// created at boot. /run/systemd is skipped, because init scripts would otherwise call systemd.
 fn copy_dirs_and_symlinks(from: &Path, root: &Path, depth: u8) {
     for entry in fs::read_dir(from).into_iter().flatten().flatten() {
         let (path, Ok(kind)) = (entry.path(), entry.file_type()) else { continue };

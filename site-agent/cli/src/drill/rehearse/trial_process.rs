@@ -19,7 +19,7 @@ use nix::sys::statvfs::statvfs;
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::{ForkResult, Pid, fork, getpid, setsid};
 use serde::{Deserialize, Serialize};
-use tierce_agent::runner::trial::{Trial, TrialData, TrialError, register};
+use tierce_agent::runner::trial::{Trial, TrialData, TrialError, register_trial_process};
 use tierce_api::check::Check;
 use tierce_config::Config;
 use tierce_remedy::{Tierce, remedy};
@@ -61,7 +61,7 @@ pub(super) struct TrialSpec {
     pub(super) probes: Vec<String>,
     pub(super) data_commands: Option<DataCommands>,
     pub(super) probe_interval: Duration,
-    /// All probes together must succeed within this time after the last start.
+    /// All probes must succeed within this time after the last resource has started.
     pub(super) probe_timeout: Duration,
 }
 
@@ -98,7 +98,7 @@ fn send_event(event: &TrialEvent) -> Result<()> {
 }
 
 /// The init process waits for these signals, which are blocked before it is executed.
-pub(super) fn init_signal_set() -> SigSet {
+pub(super) fn init_process_signals() -> SigSet {
     Signal::SIGTERM | Signal::SIGCHLD
 }
 
@@ -119,7 +119,7 @@ pub(crate) fn main() -> ExitCode {
 
 /// Signalling PID -1 is safe because `main` has checked that this is the trial's own PID namespace.
 fn kill_other_processes() {
-    let _ = kill(Pid::from_raw(-1), Signal::SIGKILL); // there may be none
+    let _ = kill(Pid::from_raw(-1), Signal::SIGKILL); // Fails if no other process exists.
 }
 
 fn run_init_process() -> Result<()> {
@@ -131,8 +131,10 @@ fn run_init_process() -> Result<()> {
         config.ticket(&spec.ticket).ok_or(Error::other("the ticket is no longer in agent.toml"))?;
     let trial =
         Trial::new(&config, ticket, spec.term, &spec.skipped_resources).map_err(Error::other)?;
-    let _registered = register(&config).map_err(error_context("another trial may be running"))?;
-    // This write also fails if the drill died before the parent-death signal was set.
+    let _registered =
+        register_trial_process(&config).map_err(error_context("another trial may be running"))?;
+    // If the drill died before the parent-death signal was set, this write fails and so ends the
+    // trial.
     send_event(&TrialEvent::Registered)?;
     // When the memory runs out, the kernel kills the trial first.
     fs::write("/proc/self/oom_score_adj", "1000")?;
@@ -144,7 +146,7 @@ fn run_init_process() -> Result<()> {
         drop(scratch);
         return run_worker(&spec, &trial, &working_dir);
     };
-    'trial: while init_signal_set().wait()? == Signal::SIGCHLD {
+    'trial: while init_process_signals().wait()? == Signal::SIGCHLD {
         while let Some(exited) = waitpid(None, Some(WaitPidFlag::WNOHANG))?.pid() {
             if exited == child {
                 break 'trial;
@@ -160,9 +162,10 @@ fn build_runtime() -> Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
 }
 
-/// `working_dir` is the operator's, and is restored for the write and read commands.
+/// Takes the snapshot, enters the sandbox, and tests the service. The write and read commands run
+/// in `working_dir`, the directory in which the operator started the drill.
 fn run_worker(spec: &TrialSpec, trial: &Trial, working_dir: &Path) -> Result<()> {
-    init_signal_set().thread_unblock()?;
+    init_process_signals().thread_unblock()?;
     // SAFETY: the call takes only numbers.
     unsafe { libc::nice(TRIAL_NICE_INCREMENT) };
     let copies = match &trial.data {
@@ -178,7 +181,7 @@ fn run_worker(spec: &TrialSpec, trial: &Trial, working_dir: &Path) -> Result<()>
     let hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
     fs::write("/etc/hosts", spec.hosts_entries.clone() + &hosts)
         .map_err(error_context("/etc/hosts"))?;
-    let _ = std::env::set_current_dir(working_dir); // It may be hidden in the sandbox.
+    let _ = std::env::set_current_dir(working_dir); // The sandbox may hide this directory.
     let reason = "it has its own network, processes and files";
     send_event(&TrialEvent::StepFinished {
         check: Check::good("isolation", reason),

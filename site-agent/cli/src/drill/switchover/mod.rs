@@ -2,11 +2,12 @@
 //!
 //! During each step, the drill watches for an outage that lasts too long, the loss of the majority
 //! or of a member, a ticket at an unexpected site, a service at two sites, and signals. Any of
-//! these aborts the drill and moves the ticket back (`rollback`). The drill always waits for a move
-//! that it has requested, because the ledger may still commit it.
+//! these aborts the drill and moves the ticket back (`rollback`). Before the rollback, the drill
+//! waits for the result of a pending move, because the ledger may still commit it.
 //!
 //! Invariant: the outcome is `Passed` only if every phase went as predicted, every validation check
-//! passed, the ticket is back at its original site, and there is evidence.
+//! passed, the ticket is back at its original site, and the service was observed directly at a
+//! site.
 
 mod verdict;
 
@@ -48,7 +49,7 @@ pub(super) enum DrillOutcome {
     Failed,
     /// Contains the exit code.
     Aborted(u8),
-    /// Nothing was moved: the baseline was not clean.
+    /// Nothing was moved, because the service was not running steadily before the first move.
     Refused,
 }
 
@@ -294,8 +295,8 @@ impl<'a> Switchover<'a> {
         }
     }
 
-    /// Cancels the move if that is still possible. Waits up to `ASK_LINEAR` to learn whether the
-    /// move was committed, so that the rollback starts from a stable state.
+    /// Cancels the move if that is still possible. Waits up to `LINEARIZABLE_QUERY_TIMEOUT` to
+    /// learn whether the move was committed, so that the rollback starts from a stable state.
     async fn cancel_move(
         &mut self,
         name: &str,
@@ -445,7 +446,7 @@ impl<'a> Switchover<'a> {
             target_site: self.target_site.clone(),
             step_timeout: self.outage_budget.max(START_REPORT_TIMEOUT),
             total_timeout: self.drill.move_timeout(),
-            note: self.history_note.clone(),
+            history_note: self.history_note.clone(),
             timeline: self.timeline,
         };
         let mut signals = self.signals.clone();
@@ -529,11 +530,13 @@ impl<'a> Switchover<'a> {
             initial_term: term,
             expected_site: expected.to_owned(),
             prediction: predicted,
-            allowance: self.drill.allowance(),
+            allowed_overrun: self.drill.allowed_overrun(),
         });
     }
 
-    /// The writes are read back after each phase. A later move could bring a lost one back.
+    /// Reads the test writes back, and ends the current phase. Each phase needs its own read,
+    /// because a later move back to the old copy could make a lost write reappear and so hide the
+    /// loss.
     async fn audit_and_end_phase(&mut self, problems: Vec<String>) -> Result<(), AbortReason> {
         let mut writer = self.writer.take();
         let counted = self.run_abortable(audit_writes(&mut writer)).await;

@@ -30,12 +30,12 @@ impl Switchover<'_> {
         let released = after.proof == Some(Proof::Released);
         let is_watched = site_index(from).is_some_and(|p| observations.is_watched(p));
         let end = observations
-            .self_reported_lanes()
+            .self_reported_instances()
             .into_iter()
             .rev()
             .find(|l| Some(l.site) == site_index(from));
         let start =
-            observations.display_lanes().into_iter().rev().find(|l| Some(l.site) == site_index(to));
+            observations.all_instances().into_iter().rev().find(|l| Some(l.site) == site_index(to));
         let stopped = match (is_watched, end, start) {
             (true, Some(end), Some(start)) => end.end < start.start,
             (true, ..) => true,
@@ -119,7 +119,7 @@ impl Switchover<'_> {
         let (overlap, stale) = observations.overlap_and_stale_count();
         let report = &mut *self.report;
         (report.overlap_ms, report.stale_answers) = (fractional_ms(overlap), stale);
-        report.add_instances(&observations.display_lanes(), self.timeline);
+        report.add_instances(&observations.all_instances(), self.timeline);
         report.answers_ms = observations
             .response_times()
             .into_iter()

@@ -9,7 +9,7 @@ use tierce_ticket::timing::format_exact_duration;
 use super::parser::{BoothTicket, Entry, INHERITED_KEYS, Section};
 use super::values::{Prerequisite, parse_weights};
 use super::{BoothImport, DEFAULT_CA_DIR, ManagerArg, booth_stop_time};
-use crate::import::{ImportNote, suggest_timing_for_stop};
+use crate::import::{ConversionNote, suggest_timing_for_stop};
 
 type Explanation = (DiagnosticLevel, String);
 
@@ -22,14 +22,14 @@ fn warning(message: impl Into<String>) -> Explanation {
 }
 
 impl BoothImport<'_> {
-    pub(super) fn note_for_entry(&self, entry: &Entry) -> ImportNote {
+    pub(super) fn note_for_entry(&self, entry: &Entry) -> ConversionNote {
         let (level, message) = match (entry.overridden_by_line, entry.section) {
             (Some(line), _) => info(format!("overridden by line {line}")),
             (None, Section::Global) => self.explain_global_key(entry),
             (None, Section::Defaults) => explain_defaults_key(entry),
             (None, Section::Ticket(n)) => self.explain_ticket_key(entry, &self.conf.tickets[n]),
         };
-        ImportNote::new(entry.line, entry.key, level, message)
+        ConversionNote::new(entry.line, entry.key, level, message)
     }
 
     fn explain_global_key(&self, entry: &Entry) -> Explanation {
@@ -52,7 +52,8 @@ impl BoothImport<'_> {
             "enable-authfile" => info("not needed: members always authenticate"),
             "maxtimeskew" => info("not needed: no decision reads the wall clock"),
             "debug" => info("not carried over; TIERCE_LOG=debug enables debug logging"),
-            // booth takes the value from its command line instead.
+            // The remaining keys name a user or a group. booth parses them, but does not apply
+            // them.
             _ => info(
                 "not needed: booth does not apply it; the service unit sets the agent's user and \
                  group",
@@ -188,10 +189,10 @@ impl BoothImport<'_> {
     }
 
     /// Notes that belong to no input line: they concern absent keys and command-line options.
-    pub(super) fn general_notes(&self) -> Vec<ImportNote> {
+    pub(super) fn general_notes(&self) -> Vec<ConversionNote> {
         let mut notes = Vec::new();
         let mut add_note = |key: &str, (level, message): Explanation| {
-            notes.push(ImportNote::new(None, key, level, message))
+            notes.push(ConversionNote::new(None, key, level, message));
         };
         if self.is_two_site_cluster() {
             let cut = if self.conf.tickets.iter().all(|t| self.uses_freeze_policy(t)) {

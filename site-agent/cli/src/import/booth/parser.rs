@@ -118,8 +118,9 @@ impl BoothTicket {
         self.expire + self.acquire_after + election
     }
 
-    /// In the worst case, the partition starts when a renewal is due. The first retry after it must
-    /// still come before the lease expires.
+    /// Returns the longest partition that the holder is sure to survive. In the worst case, the
+    /// partition starts when a renewal is due, and the first retry after its end must still come
+    /// before the lease expires.
     pub(in crate::import) fn tolerated_partition(&self) -> Duration {
         self.expire.saturating_sub(self.renewal_interval()).saturating_sub(self.timeout)
     }
@@ -129,7 +130,7 @@ impl BoothTicket {
 pub(in crate::import) struct BoothConf {
     pub(in crate::import) entries: Vec<Entry>,
     pub(in crate::import) tickets: Vec<BoothTicket>,
-    /// Written by `tierce config export booth`.
+    /// True if `tierce config export booth` wrote the file.
     pub(in crate::import) is_tierce_export: bool,
 }
 

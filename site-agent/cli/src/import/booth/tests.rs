@@ -263,7 +263,8 @@ fn parse_errors_report_line_and_hint() {
     }
 }
 
-/// Covers Red Hat's extra key, the manual's address format, and trailing comments.
+/// Covers Red Hat's `enable-authfile` key, the IPv4-mapped addresses from booth's manual, and
+/// trailing comments.
 #[test]
 fn vendor_syntax_variants_are_accepted() {
     let text = "port = 9929   # opened in the firewall

@@ -5,7 +5,8 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
 use super::conf::{ConfError, CorosyncConf, Entry};
 
-/// corosync uses ports from 5405 up, so both can run side by side.
+/// The port of Tierce's ring. It differs from corosync's default of 5405, so that both can run side
+/// by side.
 const RING_PORT: u16 = 5411;
 const MAX_LINKS: usize = 8;
 
@@ -89,8 +90,9 @@ impl NodeResolver<'_> {
             .map(|(_, name)| name.as_str())
     }
 
-    /// `--name` wins. Otherwise follows Pacemaker: the `name` key, then the first address if it is
-    /// a host name. Pacemaker's last fallback, the machine's own host name, is not in the file.
+    /// Chooses a node's name: from `--name`, or else as Pacemaker does, from the `name` key or from
+    /// the first address if that is a host name. Returns `None` where Pacemaker would use the
+    /// machine's own host name, which corosync.conf does not contain.
     fn node_name(&self, entries: &[&Entry]) -> Option<String> {
         let links = link_entries(entries);
         let given = links.iter().find_map(|link| self.name_override(&link.value));
@@ -223,7 +225,8 @@ impl NodeResolver<'_> {
         if let Ok(ip) = given.map_or(host, String::as_str).parse::<IpAddr>() {
             return Ok(SocketAddr::new(ip, RING_PORT));
         }
-        // Debian gives a machine's own name a loopback address.
+        // Drop loopback addresses, which other nodes cannot reach. Debian's /etc/hosts maps the
+        // machine's own name to one.
         let mut candidates: Vec<SocketAddr> = (host, RING_PORT).to_socket_addrs().map_or_else(
             |_| Vec::new(),
             |addrs| addrs.filter(|candidates| !candidates.ip().is_loopback()).collect(),

@@ -75,7 +75,7 @@ impl Debugger {
     pub(super) fn print_effects_and_break(
         &mut self,
         ctx: &CliContext,
-        stage: &Replayer,
+        replayer: &Replayer,
         event: &RecordedEvent,
         outcome: &ReplayOutcome,
     ) -> Result<ReplayControl, Failure> {
@@ -105,16 +105,17 @@ impl Debugger {
         }
         ctx.out.print(&format!(
             "*** {}\n",
-            escape_controls(&format_member_state(stage.member(&event.member), event.now))
+            escape_controls(&format_member_state(replayer.member(&event.member), event.now))
         ))?;
         if self.is_interactive {
-            self.run_prompt(ctx, stage, event)
+            self.run_prompt(ctx, replayer, event)
         } else {
             Ok(ReplayControl::Continue)
         }
     }
 
-    /// Also counts one step, and consumes `--break-at` once it is reached.
+    /// True if the replay must pause at this event. As side effects, it counts down
+    /// `remaining_steps` and disarms `--break-at` once that time is reached.
     fn should_break(&mut self, event: &RecordedEvent, lines: &[String]) -> bool {
         if self.is_break_at_pending
             && self.args.break_at.is_some_and(|at| event_time_secs(event) >= at)
@@ -138,7 +139,7 @@ impl Debugger {
     fn run_prompt(
         &mut self,
         ctx: &CliContext,
-        stage: &Replayer,
+        replayer: &Replayer,
         event: &RecordedEvent,
     ) -> Result<ReplayControl, Failure> {
         loop {
@@ -167,17 +168,17 @@ impl Debugger {
                     return Ok(ReplayControl::Continue);
                 }
                 "b" if argument.is_empty() => {
-                    ctx.out.print(&format!("{:?}\n", self.args.breakpoints))?
+                    ctx.out.print(&format!("{:?}\n", self.args.breakpoints))?;
                 }
                 "b" => self.args.breakpoints.push(argument.to_owned()),
                 "b!" => self.args.breakpoints.clear(),
                 "s" => {
-                    let summary = format_member_state(stage.member(&member), event.now);
+                    let summary = format_member_state(replayer.member(&member), event.now);
                     ctx.out.print(&format!("{member}: {}\n", escape_controls(&summary)))?;
                 }
-                "S" => ctx.out.print(&format!("{:#?}\n", stage.member(&member)))?,
+                "S" => ctx.out.print(&format!("{:#?}\n", replayer.member(&member)))?,
                 "m" => {
-                    for (name, m) in stage.running_members() {
+                    for (name, m) in replayer.running_members() {
                         let summary = format_member_state(Some(m), event.now);
                         ctx.out.print(&format!("{name:<12} {}\n", escape_controls(&summary)))?;
                     }

@@ -50,13 +50,13 @@ fn format_message(message: &Message) -> String {
 
 pub(super) fn format_member_state(member: Option<&Member>, now: ClockReadings) -> String {
     let Some(m) = member else { return "not running".to_owned() };
-    let standing = match m.participation() {
+    let participation = match m.participation() {
         Participation::NoCluster => "no cluster yet".to_owned(),
         Participation::ConfirmingStore => "waits to be confirmed".to_owned(),
         Participation::Active => "takes part".to_owned(),
         Participation::OutOfService(reason) => format!("OUT: {reason}"),
     };
-    let mut parts = vec![standing];
+    let mut parts = vec![participation];
     if let Some(ledger) = m.ledger() {
         parts.push(format!("{:?} in Raft term {}", ledger.role(), ledger.raft_term()));
         parts.push(format!(

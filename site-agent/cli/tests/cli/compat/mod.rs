@@ -1,4 +1,5 @@
-//! pcs and crmsh do the same on three nodes of Tierce as on three nodes of Pacemaker.
+//! Tests that pcs and crmsh commands have the same effect on three Tierce nodes as on three
+//! Pacemaker nodes.
 //!
 //! `TIERCE_COMMANDS=all` runs every line of `commands.txt`, and not only those with a star.
 
@@ -16,7 +17,8 @@ use tierce_rig::{
 };
 
 const FIXTURE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/compat");
-/// Pacemaker's daemons write these properties themselves.
+/// These properties are left out of the comparison, because Pacemaker's daemons write them on their
+/// own.
 const IGNORED_PROPERTIES: [&str; 5] =
     ["dc-version", "have-watchdog", "cluster-infrastructure", "cluster-name", "last-lrm-refresh"];
 
@@ -114,8 +116,8 @@ impl TestSite {
     }
 }
 
-/// Appends one line per element, with its path and attributes. Positions count only inside groups
-/// and resource sets.
+/// Appends one line per element, with its path and attributes. An element's position is recorded
+/// only inside groups and resource sets, where the order matters.
 fn flatten_xml(parent: Element<'_>, path: &str, lines: &mut Vec<String>) {
     let is_ignored =
         |e: &Element<'_>| e.attr("name").is_some_and(|name| IGNORED_PROPERTIES.contains(&name));
@@ -155,7 +157,8 @@ fn find_mismatches(
     let mut mismatches: Vec<_> = unexpected
         .map(|((code, out), manager)| format!("{manager}: exit code {code}: {out}"))
         .collect();
-    // Pacemaker writes attributes and results a moment after the command has ended.
+    // Poll until the states agree, because Pacemaker writes attributes and results a moment after
+    // the command has ended.
     let states = || run_on_both_sites(|n| sites[n].settled_state());
     let agree = || Some(states()).filter(|[ours, theirs]| ours == theirs);
     if poll_until(Duration::from_secs(10), agree).is_none() {

@@ -15,7 +15,8 @@ use super::Scenario;
 const CLIENTS_DOC: &str = include_str!("../../../../../docs/clients.md");
 const CLIENTS_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/data/clients.sh");
 
-/// Takes the first block in `language`, and replaces its example addresses with the rig's.
+/// Returns the first code block in `language` from docs/clients.md, with its example addresses
+/// replaced by those of the test machines.
 fn doc_code_block(language: &str, first_site: usize) -> String {
     let (_, rest) = CLIENTS_DOC.split_once(&format!("```{language}\n")).unwrap();
     let addresses = [("10.0.0.53", ARBITRATOR), ("10.0.0.1", first_site), ("10.0.0.2", ROME)];
@@ -53,7 +54,7 @@ fn libpq_and_pgbouncer_follow_a_move_and_a_power_loss() {
         fs::write(scenario.cluster.config_path(site), file + &dns).unwrap();
         scenario.tierce_ok(site, "config reload");
     }
-    // The DNS record is only written when the service starts.
+    // Restart the service, because the newly configured DNS record is written only at a start.
     scenario.tierce_ok(PARIS, "tickets revoke db");
     scenario.tierce_ok(PARIS, "tickets grant db --to paris");
     scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
@@ -71,7 +72,8 @@ fn libpq_and_pgbouncer_follow_a_move_and_a_power_loss() {
     scenario.tierce_ok(PARIS, "tickets move db --to rome");
     wait_for_client_writes(&scenario, ROME);
     scenario.wait_for_copies(PARIS, [Synchronous, Primary]);
-    // A machine without power sends no TCP reset, but the rig's shared kernel would.
+    // Isolate rome before powering it off. The rig's machines share one kernel, which would
+    // otherwise send TCP resets that a real machine without power never sends.
     scenario.cluster.net().isolate(ROME);
     scenario.cluster.power_off(ROME);
     wait_for_client_writes(&scenario, PARIS);

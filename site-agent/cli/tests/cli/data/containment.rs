@@ -16,7 +16,9 @@ impl Scenario {
         self.run_shell(site, &format!("pkill -{signal} -x tierce-guard")).unwrap();
     }
 
-    /// Freezes the agent and the guard of paris. `client` must succeed before, and time out after.
+    /// Freezes the agent and the guard of paris, and waits for rome to take over. The shell command
+    /// `client` must succeed at paris before the freeze, and time out afterwards because the kernel
+    /// blocks the server's traffic.
     fn assert_muted_when_frozen(&self, client: &str) {
         self.wait_for_copies(PARIS, [Primary, Standby]);
         self.run_shell(PARIS, client).unwrap();
@@ -53,7 +55,8 @@ fn assert_redis_is_muted_and_demoted(scenario: &Scenario) {
     let pid = || scenario.run_shell(PARIS, "cat $DATA.pid").unwrap();
     let before = pid();
     scenario.assert_muted_when_frozen("redis-cli -h $ADDRESS -a sesame ping");
-    // The guard stays frozen, because it would take its last resort at once.
+    // Wake only the agent. The lease has expired, so a woken guard would apply its last resort
+    // before the agent could demote Redis.
     scenario.cluster.set_daemon_frozen(PARIS, false).unwrap();
     scenario.wait_until(ROME, "paris is demoted", || {
         let state = scenario.copy_state(ROME, PARIS)?;

@@ -26,7 +26,8 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     println!("{}", scenario.tierce_ok(PARIS, "tickets move db --to rome"));
     scenario.wait_for_copies(PARIS, [Synchronous, Primary]);
 
-    // Paris has acknowledged writes only in its relay log when both sites lose their power.
+    // Stall the standby at paris, so that some acknowledged writes are only in its relay log when
+    // both sites lose power. These writes must survive.
     scenario.run_action(PARIS, &["stall"]).unwrap();
     scenario.wait_for_writes(ROME);
     scenario.cluster.power_off(ROME);
@@ -35,21 +36,22 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     scenario.wait_for_writes(PARIS);
     assert_eq!(scenario.count_lost_writes(PARIS), 0);
 
-    // D3: the old primary starts before its agent does.
+    // The old primary must refuse writes when it starts before its agent does (rule D3).
     scenario.boot_without_agent(ROME).unwrap();
     scenario.run_action(ROME, &["unit"]).unwrap();
     assert!(scenario.run_action(ROME, &["run", "insert into app.t () values ()"]).is_err());
     scenario.cluster.start_daemon(ROME).unwrap();
     scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
 
-    // Only the guard can end the writes of a site whose agent is frozen.
+    // Freeze the agent of paris. Its guard alone must end the writes there before rome takes over.
     scenario.cluster.set_daemon_frozen(PARIS, true).unwrap();
     scenario.wait_for_writes(ROME);
     scenario.cluster.set_daemon_frozen(PARIS, false).unwrap();
     scenario.wait_for_copies(ROME, [Synchronous, Primary]);
 
-    // With the primary isolated, a commit must block and never succeed. The standby may already
-    // have the client's pending commit, so this extra insert ensures that the copy diverges.
+    // A commit at the isolated primary must not succeed. The attempt also makes sure that rome's
+    // copy diverges, which the background writer alone might not, because its last commit may have
+    // reached the standby.
     scenario.cluster.net().isolate(ROME);
     assert!(scenario.run_action(ROME, &["run", "insert into app.t () values ()"]).is_err());
     scenario.wait_for_writes(PARIS);
@@ -58,7 +60,8 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     assert_eq!(scenario.count_lost_writes(PARIS), 0);
     assert!(scenario.tierce_ok(PARIS, "tickets history db").contains("is saved in"));
 
-    // D6: the primary resumes commits only after the ledger has dropped the standby.
+    // With replication cut, the primary resumes commits only after the ledger no longer lists the
+    // standby as synchronous (rule D6).
     scenario.cut_replication(3306).unwrap();
     scenario.wait_for_copies(PARIS, [Primary, Lagging]);
     scenario.wait_for_writes(PARIS);
@@ -83,8 +86,8 @@ fn lagging_copy_takes_over_only_with_accept_loss() {
     scenario.wait_for_writes(ROME);
     assert!(scenario.count_lost_writes(ROME) > 5);
 
-    // D7, D8: the old primary stays untouched until an operator rewinds it, which saves its extra
-    // writes.
+    // The diverged old primary stays untouched until an operator rewinds it, which saves its extra
+    // writes (rules D7 and D8).
     scenario.power_on(PARIS).unwrap();
     scenario.wait_for_copies(ROME, [Diverged, Primary]);
     scenario.tierce_ok(PARIS, "tickets rewind db");
@@ -115,7 +118,8 @@ fn lagging_copy_takes_over_only_with_accept_loss() {
     scenario.run_statement(ROME, &format!("{DISABLE_BINLOG_SQL} alter user tierce account unlock"));
     scenario.wait_for_status(ROME, "it must be reseeded");
 
-    // D3: root overrides the read-only setting and writes on the standby.
+    // The database's root user overrides the read-only setting and writes on the standby. The
+    // status must report that (rule D3).
     scenario.run_statement(PARIS, "set tx_read_only = 0; insert into app.t () values ()");
     scenario.wait_for_status(ROME, "writes that the ledger does not know");
 

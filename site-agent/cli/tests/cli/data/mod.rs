@@ -44,7 +44,8 @@ impl Scenario {
     /// Paris has a database and gets the ticket. Rome has no data yet. Returns `None` if the test
     /// must be skipped.
     fn start(store: &str, settings: &str) -> Option<Self> {
-        // The demo store treats an empty file as a copy, and Patroni clones its database itself.
+        // Two stores never report rome's copy as empty: the demo store treats an empty file as a
+        // standby, and Patroni clones its database itself.
         let rome_state =
             if ["demo", "patroni"].contains(&store) { Standby } else { CopyState::Empty };
         let store = StoreScript::new(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."), store);
@@ -100,8 +101,8 @@ impl Scenario {
         found
     }
 
-    /// Waits until `site` sees the copies of paris and rome in these states. If those are healthy,
-    /// the verdict must be "ok", too.
+    /// Waits until `site` reports the copies of paris and rome in `states`. If these are a primary
+    /// and a working standby, it also waits for the cluster's health to be "ok".
     fn wait_for_copies(&self, site: usize, states: [CopyState; 2]) {
         self.wait_until(site, &format!("the copies are {states:?}"), || {
             let status = self.cluster.status(site)?;
@@ -126,8 +127,8 @@ impl Scenario {
         });
     }
 
-    /// Counts the acknowledged writes that the primary at this site lacks. It also checks that no
-    /// copy accepted a write after a later primary had.
+    /// Counts the acknowledged writes that are missing at the site `primary`. Panics if an old
+    /// primary accepted a write after its successor had accepted one.
     fn count_lost_writes(&self, primary: usize) -> usize {
         assert_eq!(self.count_stale_primary_writes(), 0, "two copies accepted writes");
         self.lost_writes(primary).unwrap().len()

@@ -1,4 +1,5 @@
-//! PostgreSQL or Patroni at two sites of three nodes. The first two nodes of each site have a copy.
+//! Tests PostgreSQL and Patroni at two sites of three nodes each. The first two nodes of each site
+//! have a copy of the data.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -23,7 +24,7 @@ const WORKSPACE_ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const COPY_NODES: [usize; 4] = [0, 1, NODES_PER_SITE, NODES_PER_SITE + 1];
 const FIRST_ROME_NODE: usize = NODES_PER_SITE;
 
-/// The string names the store's script in `tests/stores`.
+/// The running sites, and the name of the data store's script in `tests/stores`.
 struct MultiNodeScenario(MultiNodeRig, &'static str);
 
 impl MultiNodeScenario {
@@ -55,7 +56,8 @@ impl MultiNodeScenario {
             scenario.spawn_store_script(n, "boot", "boot.log");
         }
         if store == "patroni" {
-            // Let Patroni clone the copies before the agents learn of them, or the two would race.
+            // Let Patroni finish cloning before the agents are told of the copies, because the
+            // agents would otherwise seed the same copies concurrently.
             scenario.wait_until("Patroni has made all copies", || {
                 COPY_NODES
                     .iter()
@@ -77,7 +79,8 @@ impl MultiNodeScenario {
         command
             .env("SITE", MEMBER_NAMES[n / NODES_PER_SITE])
             .envs((n > 0).then_some(("EMPTY", "1")));
-        // Each copy waits for its clone source, so the first node of each site becomes the leader.
+        // A node waits for `source` before it clones the database. Each site's second node clones
+        // from the first, which thereby becomes that site's Patroni leader.
         let source = if n == FIRST_ROME_NODE + 1 || n == 0 { FIRST_ROME_NODE } else { 0 };
         let nodes = [
             ("ADDRESS", n),
@@ -179,7 +182,8 @@ impl MultiNodeScenario {
         assert_eq!(writes.iter().find(|write| !keys.contains(write.key.as_str())), None);
     }
 
-    /// Adds the resource at both sites, and grants the ticket to paris.
+    /// Adds the primary resource at both sites, and grants the ticket to paris. The other three
+    /// copies must all be in the state `before` at first, and must reach the states `after`.
     fn start_primary_at_paris(&self, before: CopyState, after: [CopyState; 3]) {
         self.wait_for_copies([Standby, before, before, before]);
         self.wait_until("status names the missing resource", || {
@@ -252,21 +256,22 @@ fn primary_fails_over_within_site_first_without_loss() {
     scenario.start_writer(0);
     scenario.wait_for_copies([Synchronous, Primary, Synchronous, Synchronous]);
 
-    // The site is cut off while nothing but the guard works on the node of the primary.
+    // Freeze every Tierce process but the guard on the primary's node, and cut paris off. Rome must
+    // take over without losing a write.
     scenario.signal_processes(1, &["tierce-agent", "tierce-site"], Signal::SIGSTOP);
     scenario.0.set_site_isolated(0, true);
     let primary = scenario.wait_for_writes(&[FIRST_ROME_NODE, FIRST_ROME_NODE + 1]);
     scenario.assert_no_writes_lost(primary);
 
-    // Hang the agent on the primary's node. That must not be the acting agent, or the whole site
-    // would be lost.
-    let (acting, _) = scenario.0.find_active_agent(1).unwrap();
+    // Freeze the agent on the primary's node. If that is the site's active agent, move the primary
+    // to the other node first, because freezing it would lose the whole site.
+    let (active_node, _) = scenario.0.find_active_agent(1).unwrap();
     let other = if primary == FIRST_ROME_NODE { FIRST_ROME_NODE + 1 } else { FIRST_ROME_NODE };
     scenario.wait_until("the other copy at rome is synchronous", || {
         (scenario.0.ticket_view(1, "db")?.copies[2 + other - FIRST_ROME_NODE].state == Synchronous)
             .then_some(())
     });
-    let (from, to) = if primary == acting { (other, primary) } else { (primary, other) };
+    let (from, to) = if primary == active_node { (other, primary) } else { (primary, other) };
     if from != primary {
         scenario.tierce_ok(
             to,
@@ -308,8 +313,8 @@ fn node_standby_moves_primary_then_ticket_without_loss() {
 
     // A standby is promoted by hand. The agent on its node stops it, and the reseed must run on
     // that node.
-    let (acting, _) = scenario.0.find_active_agent(1).unwrap();
-    let other = site_machines(1).take(2).find(|n| *n != acting).unwrap();
+    let (active_node, _) = scenario.0.find_active_agent(1).unwrap();
+    let other = site_machines(1).take(2).find(|n| *n != active_node).unwrap();
     scenario.run_store_script(other, &["run", "select pg_promote(false)"]);
     let states = if other == FIRST_ROME_NODE { [Diverged, Standby] } else { [Standby, Diverged] };
     scenario.wait_for_copies([Standby, Primary, states[0], states[1]]);
@@ -317,7 +322,8 @@ fn node_standby_moves_primary_then_ticket_without_loss() {
     assert!(scenario.tierce_ok(other, "tickets reseed db").contains("is saved in"));
     scenario.wait_for_copies([Standby, Primary, Standby, Standby]);
 
-    // The only node of paris that is left has no copy.
+    // Put the second node of paris on standby too. The one remaining node has no copy, so rome must
+    // take the ticket over.
     scenario.tierce_ok(2, &format!("nodes standby {}", BmcCluster::node_name(1)));
     let primary = scenario.wait_for_writes(&[FIRST_ROME_NODE, FIRST_ROME_NODE + 1]);
     scenario.assert_no_writes_lost(primary);
@@ -342,7 +348,8 @@ fn primary_follows_patroni_election_without_loss() {
         (scenario.0.find_active_agent(0)?.1.health == Health::Ok).then_some(())
     });
 
-    // Patroni fails over to a member that lacks acknowledged writes, so Tierce undoes that.
+    // Force Patroni to fail over to a member that lacks acknowledged writes. Tierce must bring the
+    // primary back to node 1.
     let cut = "nft 'add table inet x; add chain inet x o { type filter hook output priority 0; };\
                add rule inet x o tcp dport 5432 ip daddr != 127.0.0.1 drop'";
     scenario.0.run_shell(0, cut).unwrap();
@@ -356,12 +363,14 @@ fn primary_follows_patroni_election_without_loss() {
     scenario.wait_until("all is well", || {
         (scenario.0.find_active_agent(0)?.1.health == Health::Ok).then_some(())
     });
-    // A failure from this step must not keep the primary off a node in the next one.
+    // Clear the failures that the forced failover has recorded, because they could keep the primary
+    // off a node in the next step.
     scenario.tierce_ok(0, "cluster cleanup");
     scenario.wait_for_writes(&[1]);
 
-    // Patroni dies and leaves its primary running. Alone, Patroni would promote a second one.
-    // Tierce learns of the election late, and the new leader must keep streaming until then.
+    // Kill Patroni on node 1, which leaves its primary running, and hide the election of node 0
+    // from Tierce by blocking Patroni's API there. Without Tierce, Patroni would promote a second
+    // primary. Instead, node 0 must keep streaming until Tierce learns of the election.
     let hide = "nft 'add table inet x; add chain inet x o { type filter hook output priority 0; };\
                 add rule inet x o tcp dport 8008 ip daddr 127.0.0.1 reject with tcp reset'";
     let receiver =
@@ -384,7 +393,8 @@ fn primary_follows_patroni_election_without_loss() {
     );
     assert_eq!(scenario.0.ticket_view(0, "db").unwrap().term, term, "{}", scenario.diagnostics());
     scenario.spawn_store_script(1, "boot", "boot.log");
-    // If the leader of rome is rewound now, Patroni may elect the other member there.
+    // Either copy at rome may end up as its leader, because Patroni may elect the other one while
+    // the previous leader is being rewound.
     let (leader, other) = scenario.wait_until("all copies follow", || {
         let copies = scenario.0.ticket_view(1, "db")?.copies;
         match copies.iter().map(|copy| copy.state).collect::<Vec<_>>()[..] {
@@ -398,9 +408,9 @@ fn primary_follows_patroni_election_without_loss() {
         }
     });
 
-    // Both copies of paris receive WAL that rome lacks, and are rewound at the same time. Count
-    // from here, because the previous step may have caused rewinds too, if its new primary missed
-    // the old one's shutdown checkpoint.
+    // Isolating paris leaves both of its copies with WAL that rome lacks, so exactly two rewinds
+    // must follow. The history may already contain rewinds from the previous step, which happen if
+    // its new primary missed the shutdown checkpoint. So compare the counts before and after.
     let rewinds =
         || scenario.tierce_ok(FIRST_ROME_NODE, "tickets history db").matches("is saved in").count();
     let before = rewinds();
@@ -409,7 +419,8 @@ fn primary_follows_patroni_election_without_loss() {
     scenario.0.set_site_isolated(0, false);
     let mut restarted = false;
     scenario.wait_until("paris has rejoined", || {
-        // On a busy machine the stop can miss its budget. The node is then fenced, and boots again.
+        // On a busy machine, the primary's stop can exceed its budget. Its node is then fenced and
+        // reboots without Patroni, which must be started again.
         let machine = scenario.0.bmc(0).lock_machine();
         let booted = machine.is_on() && !machine.processes().iter().any(|p| p.1 == "patroni");
         drop(machine);
@@ -420,13 +431,15 @@ fn primary_follows_patroni_election_without_loss() {
     });
     assert_eq!(rewinds(), before + 2, "{}", scenario.diagnostics());
 
-    // The site's cluster chooses the node, and Patroni follows.
+    // Put the leader's node on standby. The site's cluster moves the primary to the other node, and
+    // Patroni must follow.
     scenario
         .tierce_ok(FIRST_ROME_NODE, &format!("nodes standby {}", BmcCluster::node_name(leader)));
     scenario.wait_for_writes(&[other]);
     scenario.assert_no_writes_lost(other);
 
-    // A standby that is promoted by hand would acknowledge nothing.
+    // Every standby must name the nonexistent synchronous standby `no-ticket`, so that it
+    // acknowledges no commit if someone promotes it by hand.
     scenario.wait_until("the commits of all standbys would wait", || {
         let waits = |n| scenario.run_store_script(n, &["run", "show synchronous_standby_names"]);
         [0, 1, leader].into_iter().try_for_each(|n| waits(n)?.contains("no-ticket").then_some(()))

@@ -53,11 +53,12 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
 
     scenario.cluster.power_off(ROME);
     scenario.wait_for_writes(PARIS);
-    // D3: rome's etcd still says that rome leads, and no agent tells Patroni otherwise.
+    // Boot rome without its agent. Its etcd still names it as the leader, yet it must come up as a
+    // standby (rule D3).
     let before = scenario.acked_writes(ROME).len();
     scenario.boot_without_agent(ROME).unwrap();
     wait_for_standby_leader(&scenario, ROME);
-    // The script pre-promote may stop the server once more.
+    // Retry the query, because Patroni's pre-promote script may stop the server once more.
     let query = || scenario.run_action(ROME, &["run", "select pg_is_in_recovery()"]).ok();
     assert_eq!(scenario.wait_until(PARIS, "rome answers", query), "t\n");
     assert_eq!(scenario.acked_writes(ROME).len(), before);
@@ -97,7 +98,8 @@ fn async_cluster_reports_unsafe_settings_and_protects_diverged_copy() {
     let Some(mut scenario) = start_scenario("max-loss = \"16MiB\"") else { return };
     scenario.wait_for_copies(PARIS, [Primary, Standby]);
 
-    // D5: PostgreSQL crashes, and comes back on a timeline that the ledger has chosen.
+    // After a crash, PostgreSQL must come back on a new timeline, which the ledger chooses (rule
+    // D5).
     let timeline =
         |scenario: &Scenario| scenario.acked_writes(PARIS).last().map(|write| write.timeline);
     scenario.wait_for_writes(PARIS);
@@ -110,7 +112,7 @@ fn async_cluster_reports_unsafe_settings_and_protects_diverged_copy() {
     scenario.wait_for_status(PARIS, "Patroni can promote without the ticket");
     edit_patroni_config(&scenario, ROME, "#pre_promote:", "pre_promote:");
 
-    // D7: Patroni leaves a diverged copy alone.
+    // Make the copy of paris diverge. Patroni must not rewind or overwrite it on its own (rule D7).
     scenario.cut_replication(5432).unwrap();
     scenario.wait_for_writes(PARIS);
     scenario.cluster.power_off(PARIS);
@@ -131,7 +133,8 @@ fn async_cluster_reports_unsafe_settings_and_protects_diverged_copy() {
     assert!(scenario.tierce_ok(PARIS, "tickets reseed db").contains("is saved in"));
     scenario.wait_for_copies(ROME, [Standby, Primary]);
 
-    // A second member must not be able to take over.
+    // Add a second Patroni member at rome. The status must report it until it is tagged
+    // `nofailover`, because it must not be able to take over.
     scenario.run_action(ROME, &["member", ""]).unwrap();
     scenario.wait_for_status(PARIS, "member second; tag it nofailover");
     scenario
@@ -140,7 +143,8 @@ fn async_cluster_reports_unsafe_settings_and_protects_diverged_copy() {
     scenario.run_shell(ROME, "curl -fs --noproxy '*' -X POST 127.0.0.1:8009/reload").unwrap();
     scenario.wait_for_copies(ROME, [Standby, Primary]);
 
-    // Paris loses its power in the middle of a rewind, while its data directory is hidden.
+    // Recreate the files that a power loss in the middle of a rewind leaves behind: the data
+    // directory is moved aside, and a placeholder is in its place. Paris must recover from that.
     scenario.cluster.power_off(PARIS);
     let data = scenario.data_dir(PARIS);
     fs::rename(&data, data.with_extension("rejoining")).unwrap();

@@ -42,7 +42,8 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     scenario.cluster.power_off(ROME);
     scenario.wait_for_writes(PARIS);
     assert_eq!(scenario.count_lost_writes(PARIS), 0);
-    // D3: the old primary starts before its agent does.
+    // The old primary must have `standby.signal`, so that it comes up as a standby even if it
+    // starts before its agent does (rule D3).
     assert!(scenario.data_dir(ROME).join("standby.signal").exists());
     scenario.power_on(ROME).unwrap();
     scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
@@ -53,7 +54,7 @@ fn sync_replication_loses_no_writes_and_rejoins_automatically() {
     scenario.cluster.net().rejoin(PARIS);
     scenario.wait_for_copies(ROME, [Synchronous, Primary]);
 
-    // Only the guard can end the writes of a site whose agent is frozen.
+    // Freeze the agent of rome. Its guard alone must end the writes there before paris takes over.
     scenario.cluster.set_daemon_frozen(ROME, true).unwrap();
     scenario.wait_for_writes(PARIS);
     scenario.cluster.set_daemon_frozen(ROME, false).unwrap();
@@ -91,12 +92,14 @@ fn lagging_copy_takes_over_only_with_accept_loss() {
     let Some(mut scenario) = Scenario::start("postgresql", "max-loss = \"1MiB\"") else { return };
     scenario.wait_for_copies(PARIS, [Primary, Standby]);
 
-    // Rome's first checkpoint has so much to write that the power fails before its end.
+    // Create many dirty pages, so that rome's first checkpoint as the primary is still running when
+    // its power fails below.
     scenario.run_statement(PARIS, "create table dirty as select generate_series(1, 15000)");
     scenario.tierce_ok(PARIS, "tickets move db --to rome");
     scenario.wait_for_copies(ROME, [Standby, Primary]);
     scenario.cut_replication(5432).unwrap();
-    // Without acknowledgements, rome would still deliver a whole TCP window of its log.
+    // Also drop rome's outgoing replication packets. Even without acknowledgements, TCP would still
+    // deliver a whole window of WAL to paris.
     let cut_output = "nft 'add chain ip cut out { type filter hook output priority 0; };\
                       add rule ip cut out oifname != lo tcp sport 5432 drop'";
     scenario.run_shell(ROME, cut_output).unwrap();
@@ -118,7 +121,7 @@ fn lagging_copy_takes_over_only_with_accept_loss() {
     let lost = scenario.count_lost_writes(PARIS);
     assert!(lost > 5, "{lost}");
 
-    // D7, D8: the old primary stays untouched until an operator rewinds it.
+    // The diverged old primary stays untouched until an operator rewinds it (rules D7 and D8).
     scenario.power_on(ROME).unwrap();
     scenario.heal_replication().unwrap();
     scenario.wait_for_copies(PARIS, [Primary, Diverged]);
@@ -146,7 +149,7 @@ fn lagging_copy_takes_over_only_with_accept_loss() {
     assert!(saved.parse::<usize>().unwrap() >= lost, "{lost} were lost: {output}");
     scenario.wait_for_copies(PARIS, [Primary, Standby]);
 
-    // D3: somebody promotes the standby by hand.
+    // A standby that is promoted by hand must be reported, and must acknowledge no write (rule D3).
     let before = scenario.acked_writes(ROME).len();
     scenario.run_statement(ROME, "select pg_promote(false)");
     scenario.wait_for_status(PARIS, "writes that the ledger does not know");
@@ -154,7 +157,8 @@ fn lagging_copy_takes_over_only_with_accept_loss() {
     assert!(scenario.tierce_ok(ROME, "tickets reseed db").contains("is saved in"));
     scenario.wait_for_copies(PARIS, [Primary, Standby]);
 
-    // The next timeline skips the one that was made by hand, and the standby follows it.
+    // The next promotion must not reuse the timeline number that the manual promotion took, and the
+    // standby must follow across that gap.
     scenario.tierce_ok(PARIS, "tickets move db --to rome");
     scenario.wait_for_copies(PARIS, [Standby, Primary]);
 }
@@ -180,7 +184,8 @@ fn broken_standby_reports_cause_and_cannot_take_over() {
     scenario.wait_for_copies(PARIS, [Primary, Standby]);
     scenario.run_shell(ROME, "cp -a $DATA $DATA.backup").unwrap();
 
-    // The password is wrong. The standby's own clock does not decide how old its copy is.
+    // Break replication with a wrong password, and shift rome's wall clock by an hour each way. The
+    // copy's lag in seconds must not depend on that clock.
     scenario.run_statement(PARIS, "alter role tierce password 'other'");
     scenario.run_statement(PARIS, "select pg_terminate_backend(pid) from pg_stat_replication");
     clock.set_offset(-3_600).unwrap();
@@ -191,7 +196,7 @@ fn broken_standby_reports_cause_and_cannot_take_over() {
     scenario.run_statement(PARIS, "alter role tierce password 'sesame'");
     scenario.wait_for_copies(PARIS, [Primary, Standby]);
 
-    // A backup is restored, and the primary no longer has the log since then.
+    // Restore an old backup at rome, after deleting the WAL that it would need from the primary.
     let replace_data = |scenario: &mut Scenario, command: &str| {
         scenario.cluster.power_off(ROME);
         scenario.run_shell(PARIS, &format!("cd $DATA/.. && rm -r rome && {command}")).unwrap();
@@ -210,7 +215,7 @@ fn broken_standby_reports_cause_and_cannot_take_over() {
     wait_for_reported_fault(&scenario, "has already been removed");
     scenario.wait_for_copies(PARIS, [Primary, Lagging]);
 
-    // The directory holds another database.
+    // Replace rome's data directory with an unrelated database.
     let initdb = "runuser -u postgres -- $(ls /usr/lib/postgresql/*/bin/initdb | tail -1) -N rome";
     replace_data(
         &mut scenario,

@@ -1,11 +1,13 @@
-//! Neither a store's client nor its Unix user gains rights through a driver.
+//! Tests that neither a data store's clients nor its Unix user can gain privileges through the data
+//! driver.
 
 use tierce_api::control::CopyState::{Primary, Standby, Synchronous};
 use tierce_rig::data_store::{PARIS, ROME};
 
 use super::Scenario;
 
-/// Waits until the status has this text. No injected command may create `paris.marker` meanwhile.
+/// Waits until the status contains `text`. Panics if the file `paris.marker` appears, which means
+/// that the driver has run an injected command.
 fn assert_reported_without_marker(scenario: &Scenario, text: &str) {
     scenario.wait_until(PARIS, text, || {
         let reported = scenario.run_tierce(PARIS, "status").1.contains(text);
@@ -17,7 +19,8 @@ fn assert_reported_without_marker(scenario: &Scenario, text: &str) {
     });
 }
 
-/// Text that creates the marker if bash evaluates it as a number. Every user can create that file.
+/// Returns text that creates the file `paris.marker` if bash evaluates it as an arithmetic
+/// expression. Any user may create that file, so the injection shows whichever user runs it.
 fn injection_payload(scenario: &Scenario) -> String {
     format!("others[$(>{}.marker)0]", scenario.data_dir(PARIS).display())
 }
@@ -56,7 +59,8 @@ fn root_does_not_follow_symlinks_of_redis_user() {
     let Some(scenario) = Scenario::start("redis", "max-loss = \"1MiB\"") else { return };
     scenario.wait_for_copies(PARIS, [Primary, Standby]);
 
-    // A demotion appends to this record.
+    // A demotion appends to the file `tierce/primary`. Replace it with a link to a file of root,
+    // which must stay unchanged.
     let link = "cd $DATA/tierce; install -m 644 primary /run/record; ln -sf /run/record primary";
     scenario.run_shell(PARIS, link).unwrap();
     scenario.tierce_ok(PARIS, "tickets move db --to rome");
@@ -75,7 +79,8 @@ fn root_does_not_follow_symlinks_of_redis_user() {
     scenario.wait_for_copies(ROME, [Standby, Primary]);
     scenario.wait_for_writes(ROME);
 
-    // A demotion also ends a server that the user can neither inspect nor signal.
+    // A demotion must also kill a server that runs as root, which the Redis user can neither
+    // inspect nor signal.
     let demote = "mkdir /run/other; cd /run/other; cp /bin/sleep redis-server; ./redis-server 30 &
         until grep -q redis /proc/$!/comm; do sleep 0.01; done; cp -r $DRIVERS /run/drivers
         TIERCE_PARAM_directory=$PWD TIERCE_PARAM_user=redis TIERCE_TIMEOUT_MS=20000 \\
@@ -89,7 +94,8 @@ fn mariadb_error_text_cannot_inject_commands() {
     scenario.wait_for_copies(PARIS, [Primary, Standby]);
     let unlogged = "set tx_read_only = 0, sql_log_bin = 0;";
     scenario.run_statement(ROME, &format!("{unlogged} create table app.b (n int)"));
-    // The statement fails at the standby, whose error quotes it.
+    // The rename fails at the standby, where `app.b` exists. The replication error that the driver
+    // reads then quotes the statement with its payload.
     let comment = format!(
         "\nread_only: {}+\n\t<field name=\"began\">x</field>\n",
         injection_payload(&scenario)
@@ -107,7 +113,8 @@ fn postgresql_driver_allows_no_escalation_to_root_or_superuser() {
     let Some(scenario) = Scenario::start("postgresql", "max-loss = \"0\"") else { return };
     scenario.wait_for_copies(PARIS, [Primary, Synchronous]);
 
-    // This function is a better match than the built-in one, and it would hide the setting.
+    // Shadow the built-in `unnest` with a closer overload. If the driver's query called it, it
+    // would create the marker as superuser and hide the role's `synchronous_commit = off`.
     let marker = scenario.data_dir(PARIS).with_extension("marker");
     let shadow = format!(
         "create function public.unnest(text[]) returns setof text language plpgsql as

@@ -56,14 +56,15 @@ impl Scenario {
         report
     }
 
-    /// Runs at rome. `write` and `read` are the shell commands for `--write` and `--read`.
+    /// Runs a trial of the ticket db at rome, and asserts that it passes. `write` and `read` are
+    /// the shell commands for `--write` and `--read`.
     pub(super) fn assert_trial_passes(&self, write: &str, read: &str) {
         let trial = self.start_trial(ROME, &["--ticket", "db", "--write", write, "--read", read]);
         self.finish_trial(trial, 0, "passed: db would recover at rome");
     }
 
-    /// Counts at rome: processes in nested PID namespaces, loop devices of trials, and files in the
-    /// scratch directory.
+    /// Counts what a trial could leave behind at rome: processes in nested PID namespaces, loop
+    /// devices, and files in the scratch directory.
     fn count_leftovers(&self) -> [usize; 3] {
         let scratch = self.cluster.path("scratch");
         let count = |line: &str| self.run_shell(ROME, line).unwrap().lines().count();
@@ -97,7 +98,8 @@ impl Scenario {
     }
 }
 
-/// PostgreSQL with an address and a resource at rome, and a ticket without data.
+/// Starts the PostgreSQL scenario. At rome, the ticket db also gets an address and a resource. A
+/// second ticket, web, has two resources and no data.
 fn start_scenario() -> Option<Scenario> {
     let scenario = Scenario::start("postgresql", "max-loss = \"0\"")?;
     let agent = scenario.cluster.path("ocf/resource.d/rig/service");
@@ -127,7 +129,8 @@ fn start_scenario() -> Option<Scenario> {
 #[test]
 fn trial_sees_data_and_is_isolated_from_production() {
     let Some(scenario) = start_scenario() else { return };
-    // `/run` is private to each machine of the rig; other directories are shared.
+    // The tablespace goes under `/run`, because the rig's machines share all other directories and
+    // each site needs its own.
     for site in [PARIS, ROME] {
         scenario.run_shell(site, "install -d -o postgres /run/space").unwrap();
     }
@@ -136,7 +139,8 @@ fn trial_sees_data_and_is_isolated_from_production() {
     scenario.run_statement(PARIS, &format!("set synchronous_commit = remote_apply; {table}"));
     scenario.finish_trial(scenario.start_trial(PARIS, &["--ticket", "db"]), 113, "try rome");
 
-    // The store's user chooses the paths of a snapshot, so they must not cover root's files.
+    // A trial must refuse to mount a snapshot over a directory that root owns, because the data
+    // store's user chooses the snapshot's paths.
     scenario.run_shell(ROME, "chown root /run/space && chmod 755 /run/space").unwrap();
     scenario.set_start_script("true");
     scenario.finish_trial(
@@ -146,7 +150,7 @@ fn trial_sees_data_and_is_isolated_from_production() {
     );
     scenario.run_shell(ROME, "chown postgres /run/space").unwrap();
 
-    // Each of these works on the machine, and must fail in the trial.
+    // Each of these commands succeeds on the machine itself, and must fail inside the trial.
     let tierce = env!("CARGO_BIN_EXE_tierce");
     let escapes = [
         "pg_isready -h 10.77.0.1".to_owned(),
@@ -194,13 +198,14 @@ fn trial_sees_data_and_is_isolated_from_production() {
         assert_eq!(scenario.run_statement(site, "table drill"), "42\n");
     }
 
-    // A ticket without data, whose service does not answer or does not start.
+    // Try the ticket web, which has no data: with a skipped resource, with a failing probe, and
+    // with a failing start.
     scenario.set_start_script("true");
     let web = |extra: &[&str]| scenario.start_trial(ROME, &[&["--ticket", "web"], extra].concat());
     let report =
         scenario.finish_trial(web(&["--skip", "mail"]), 0, "add the resources that were not tried");
     assert_eq!(report["not_tried"][0], "mail (it is skipped)");
-    // The real standby listens at this address.
+    // The real standby listens at this address, but the trial must not reach it.
     let silent = web(&["--probe", "tcp://10.77.0.2:5432", "--budget", "200ms"]);
     scenario.finish_trial(silent, 1, "failed: probe tcp://10.77.0.2:5432: Connection refused");
     scenario.set_start_script("echo no licence >&2; false");
@@ -209,7 +214,7 @@ fn trial_sees_data_and_is_isolated_from_production() {
     scenario.wait_for_writes(PARIS);
     assert_eq!((scenario.count_lost_writes(PARIS), scenario.acked_writes(ROME).len()), (0, 0));
 
-    // The trial reads the file, so these changes need no reload.
+    // The trial reads agent.toml itself, so the following edits need no `config reload`.
     scenario.set_start_script("true");
     let file = fs::read_to_string(scenario.cluster.config_path(ROME)).unwrap();
     let extra = "[ticket.dns]\nserver = '10.77.0.3:53'\nzone = 'shop.test'\nname = 'db.shop.test'\n\
@@ -239,7 +244,8 @@ fn aborted_trial_cleans_up_and_yields_to_failover() {
     scenario.finish_trial(trial, 130, "aborted");
     scenario.wait_for_cleanup();
 
-    // The driver must not take the trial's server for the real one.
+    // Stop the real standby during a trial. The driver must restart it, and not mistake the trial's
+    // server for it.
     let mut trial = scenario.start_hanging_trial();
     let server = || scenario.run_shell(ROME, "head -n 1 $DATA/postmaster.pid").ok();
     let before = server().unwrap();

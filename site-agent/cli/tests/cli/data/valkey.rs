@@ -11,7 +11,8 @@ use super::Scenario;
 const KILL_SERVER_COMMAND: &str = "kill -9 $(cat $DATA.pid)";
 
 impl Scenario {
-    /// The primary's keys, after its standby has confirmed them. A crash may lose later ones.
+    /// Returns the primary's current keys, once the standby has confirmed that it has them. Unlike
+    /// later writes, these keys must survive a crash of the primary.
     fn replicated_keys(&self, primary: usize) -> String {
         let keys = self.run_action(primary, &["keys"]).unwrap();
         assert_eq!(self.run_statement(primary, "set confirmed 1\nwait 1 20000"), "OK\n1\n");
@@ -53,7 +54,8 @@ fn assert_failover_and_rejoin(store: &str) {
         "a move needs no new copy"
     );
 
-    // D3: the old primary starts before its agent does.
+    // After the failover, the old primary must be read-only when it starts before its agent does
+    // (rule D3).
     let keys = scenario.replicated_keys(ROME);
     scenario.cluster.power_off(ROME);
     scenario.wait_for_writes(PARIS);
@@ -69,14 +71,14 @@ fn assert_failover_and_rejoin(store: &str) {
     scenario.assert_trial_passes(&write, &format!("{cli} smembers drill"));
     assert_eq!(scenario.run_statement(ROME, "exists drill"), "0\n");
 
-    // Only the guard can end the writes of a site whose agent is frozen.
+    // Freeze the agent of paris. Its guard alone must end the writes there before rome takes over.
     scenario.cluster.set_daemon_frozen(PARIS, true).unwrap();
     scenario.wait_for_writes(ROME);
     scenario.cluster.set_daemon_frozen(PARIS, false).unwrap();
     scenario.wait_for_copies(ROME, [Standby, Primary]);
 
-    // The primary crashes, and restarts empty and without its `replicaof` setting. Its standby
-    // reconnects.
+    // The primary crashes, and restarts empty and without its `replicaof` setting. The standby must
+    // not lose its keys by resynchronizing from that empty server.
     let keys = scenario.replicated_keys(ROME);
     scenario.cluster.set_daemon_frozen(ROME, true).unwrap();
     let wipe = "sleep 0.1; rm -r $DATA/*; sed -i s/^replicaof/#replicaof/ $DATA.conf";
@@ -138,7 +140,8 @@ fn diverged_copy_is_saved_and_stale_copy_is_not_promoted() {
     let Some(scenario) = Scenario::start("redis", "max-loss = \"1MiB\"") else { return };
     scenario.wait_for_copies(PARIS, [Primary, Standby]);
 
-    // D7: the primary is cut off, and its client goes on writing.
+    // The primary is cut off while its client keeps writing. The rewind must save those writes
+    // (rule D7).
     scenario.cluster.net().isolate(PARIS);
     scenario.wait_for_writes(ROME);
     scenario.cluster.net().rejoin(PARIS);
@@ -148,7 +151,8 @@ fn diverged_copy_is_saved_and_stale_copy_is_not_promoted() {
     assert!(scenario.lost_writes(ROME).unwrap().iter().all(|write| saved.contains(&write.key)));
     scenario.wait_for_copies(ROME, [Standby, Primary]);
 
-    // The primary's snapshot is within max-loss after its crash, but the standby has more.
+    // The primary crashes. Its last snapshot is within `max-loss`, but the standby has more data
+    // and must take over.
     scenario.run_statement(ROME, "save");
     scenario.wait_for_writes(ROME);
     let keys = scenario.replicated_keys(ROME);
@@ -173,8 +177,8 @@ fn diverged_copy_is_saved_and_stale_copy_is_not_promoted() {
     assert_eq!(scenario.run_statement(ROME, "exists foreign"), "0\n");
     scenario.tierce_ok(ROME, "tickets resume db");
 
-    // FLUSHALL keeps the identity and the timeline. A standby that misses writes is reported as
-    // lagging.
+    // FLUSHALL must not erase the database's identity or timeline, so the copies stay healthy.
+    // After replication is cut, the standby must be reported as lagging.
     scenario.run_statement(PARIS, "flushall");
     scenario.wait_for_writes(PARIS);
     scenario.wait_for_copies(PARIS, [Primary, Standby]);

@@ -32,7 +32,8 @@ fn run_tierce_json(lab: &Lab, site: &str, line: &str) -> Result<Value, String> {
 fn add_tickets(lab: &Lab, site: &str, [paris, rome]: [Ipv4Addr; 2]) {
     let (path, dir) = (lab.path(site).join("agent.toml"), lab.directory().display());
     let mut file = fs::read_to_string(&path).unwrap();
-    // The file ends with the ticket web, so its resource is added first.
+    // Go through the groups in reverse. The file ends with the ticket web, and an appended resource
+    // belongs to the last ticket, so web's resource must come first.
     for (g, group) in TICKET_GROUPS.into_iter().enumerate().rev() {
         let after = Vec::from_iter(TICKET_GROUPS[..g].last().map(|first| format!("all-{first}")));
         let head = format!("[[ticket]]\ngroup = 'all-{group}'\nafter = {after:?}");

@@ -17,13 +17,15 @@ const SITE_COUNT: usize = 50;
 enum EditFault {
     /// The writer stops before its commit, and slapd is killed.
     Torn,
-    /// The records arrive in any order, and at least one that matters has not arrived.
+    /// The LDIF records arrive in random order, and at least one that the new version needs is
+    /// missing.
     Reordered,
     /// The records are in a transaction that is aborted.
     Aborted,
     /// The edit is complete, and then some entries are rolled back.
     PartlyUndone,
-    /// The site has the edit, and then the whole database is restored from a backup.
+    /// The site already runs the edited CIB when the LDAP database is restored from an older
+    /// backup.
     Restored,
 }
 
@@ -34,7 +36,8 @@ fn shuffled(rng: &mut Random, mut records: Vec<String>) -> Vec<String> {
     records
 }
 
-/// Between epochs, the resources are reordered, some change their value, and one is replaced.
+/// Returns a CIB with six resources in random order: five with a random parameter value, and one
+/// whose id is unique to `epoch`.
 fn random_cib(rng: &mut Random, epoch: usize) -> Document {
     let random_resource = |n| resource_xml(&format!("r{n}"), "state", &rng.index(2).to_string());
     let mut resources: Vec<String> = (0..5).map(random_resource).collect();

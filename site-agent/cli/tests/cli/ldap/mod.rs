@@ -1,4 +1,5 @@
-//! `tierce cib ldap` with a real slapd. tests/machines/pages/ldap-after.md adds a running node.
+//! Tests `tierce cib ldap` on CIB files, with a real slapd. Its use with a running node is tested
+//! by tests/machines/pages/ldap-after.md.
 
 mod edits;
 mod slapd;

@@ -21,7 +21,8 @@ pub(crate) fn parse(text: &str) -> Option<Vec<Entry>> {
     for line in unfolded.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let (name, rest) = line.split_once(':').filter(|(_, rest)| !rest.starts_with('<'))?;
         let value = match rest.strip_prefix(':') {
-            // A value that is not UTF-8 fails its digest later, and an export can then replace it.
+            // Invalid UTF-8 is no error here, so that an export can still replace the damaged
+            // entry. The digest check rejects the value later.
             Some(encoded) => {
                 String::from_utf8_lossy(&BASE64.decode(encoded.trim().as_bytes()).ok()?)
                     .into_owned()

@@ -51,8 +51,8 @@ fn collect_names(doc: &Document, select_name: NameSelector) -> BTreeSet<&str> {
 pub fn find_objections(stored: &Document, current: &Document) -> Vec<ImportObjection> {
     let config_text = |doc: &Document| doc.root().child("configuration").map(canonical::serialize);
     let mut objections = Vec::new();
-    // A push raises the site's version above that of the pushed CIB, so an older version with the
-    // same configuration is fine.
+    // An older version with the same configuration is fine, because importing a CIB raises the
+    // site's version above that of the stored copy.
     if is_config_older(cib_version(stored), cib_version(current))
         && config_text(stored) != config_text(current)
     {

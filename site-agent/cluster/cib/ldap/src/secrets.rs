@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use tierce_cib::xml::{Document, Element, Node};
 
-/// Lists the attributes of an element whose values were redacted. No schema allows this attribute,
-/// so a site refuses a CIB whose secrets were not restored.
+/// A marker attribute that lists the names of an element's redacted attributes. No schema allows
+/// the marker, so a site refuses a CIB whose secrets were not restored.
 pub const REDACTED_ATTR: &str = "tierce-withheld";
 
 pub type SecretNamePredicate = fn(&str) -> bool;
@@ -47,8 +47,8 @@ pub fn redact(doc: &mut Document, is_secret: SecretNamePredicate) -> Vec<String>
     for element in [source.root()].into_iter().chain(source.root().descendants()) {
         let setting = element.attr("name").unwrap_or_default();
         let needs_redaction = |(name, value): &(&str, &str)| match *name {
-            // A host name such as auth-1 looks like a secret's key, and redacting the map would
-            // hide plug changes.
+            // Never redact the map of hosts to fence plugs, so that its changes stay visible. An
+            // entry such as `auth-1:3` would be mistaken for a secret.
             "value" if setting == "pcmk_host_map" => false,
             "value" => !value.is_empty() && is_secret(setting) || contains_secret(value, is_secret),
             "description" | "options" | "run-command" => contains_secret(value, is_secret),
@@ -83,7 +83,8 @@ pub fn redacted_ids(doc: &Document) -> Vec<String> {
         .collect()
 }
 
-/// An id alone is not enough: a password must not become the value of another parameter.
+/// Identifies the element from which a redacted value is restored. The id alone is not enough,
+/// because an edited CIB could then move a password into another parameter.
 fn element_key(element: Element<'_>) -> [Option<&str>; 4] {
     let owner = element.parent().and_then(Element::id);
     [Some(element.name()), element.id(), element.attr("name"), owner]

@@ -21,7 +21,7 @@ pub enum Error {
     /// There is no site entry, or there are several.
     #[error("the entry is not a readable tierceSite")]
     NoSiteEntry,
-    /// The frame refers to an object that has no entry.
+    /// The site's entry refers to a CIB object that has no entry of its own.
     #[error("the entry tierceKey={0} is missing")]
     MissingObject(String),
     #[error("{0} does not match its digest")]
@@ -61,9 +61,10 @@ pub struct SiteTree {
 pub struct LdifChanges {
     /// Records that create entries and repair damaged ones.
     pub prepare: Vec<String>,
-    /// The record that swaps the frame. It fails if another writer has swapped the frame first.
+    /// The record that switches the site's entry to the new CIB. It fails if another writer has
+    /// changed that entry first.
     pub commit: Option<String>,
-    /// Records that delete the objects which the new frame no longer refers to.
+    /// Records that delete the objects which are not part of the new CIB.
     pub cleanup: Vec<String>,
 }
 
@@ -123,12 +124,13 @@ impl SiteTree {
         Ok(Self { frame, digest, objects })
     }
 
-    /// The SHA-256 digest of the frame. It identifies the whole CIB.
+    /// The SHA-256 digest of the text in the site's entry. That text contains the digests of all
+    /// objects, so this digest identifies the whole CIB.
     pub fn digest(&self) -> &str {
         &self.digest
     }
 
-    /// Reads only the frame, so it works even if objects are missing.
+    /// Reads only the site's own entry, so it works even if object entries are missing.
     pub fn version(&self) -> Option<Version> {
         Version::from_element(Document::parse(self.frame.as_str()).ok()?.root()).ok()
     }
@@ -188,7 +190,8 @@ impl SiteTree {
             }
             Some(old) if old.digest == self.digest && old.frame == self.frame => {}
             Some(old) => {
-                // Deleting a value that is gone fails the whole record: a compare-and-set.
+                // Deleting the old digest makes this a compare-and-set: LDAP rejects the whole
+                // record if another writer has already replaced that value.
                 let body = [
                     modification("delete", "tierceDigest", &old.digest),
                     modification("add", "tierceDigest", &self.digest),

@@ -98,7 +98,9 @@ fn apply_changes(doc: &mut Document, patch: Element<'_>) -> Result<(), ApplyErro
                 }
             };
         let operation = change.attr("operation").unwrap_or("");
-        let target = match resolve_path(doc, path, position) {
+        // Comments can only be deleted. For other operations, `position` is the destination.
+        let comment_position = position.filter(|_| operation == "delete");
+        let target = match resolve_path(doc, path, comment_position) {
             Some(target) => target,
             // As in Pacemaker, deleting a missing element is not an error.
             None if operation == "delete" && path.starts_with('/') => continue,
@@ -170,8 +172,8 @@ fn parent_of(doc: &Document, node: NodeId) -> Option<NodeId> {
     doc.element(node).parent().map(Element::node_id)
 }
 
-/// Prefers `change-result`, which also fixes the order of the attributes. Falls back to
-/// `change-list`.
+/// Uses the change's `change-result` child if present, which also determines the order of the
+/// attributes. Otherwise applies `change-list`.
 fn modify_attributes(
     doc: &mut Document,
     id: NodeId,

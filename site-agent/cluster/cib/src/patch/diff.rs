@@ -214,7 +214,7 @@ fn subtrees_equal(left: Element<'_>, right: Element<'_>) -> bool {
 
 type KeyedChildren<'a> = Vec<(ChildKey, Node<'a>)>;
 
-/// The children of both elements, each with a key that identifies it in either.
+/// Returns the children of `from` and of `to`. Corresponding children get equal keys.
 fn keyed_children<'a>(
     from: Element<'a>,
     to: Element<'a>,
@@ -264,8 +264,8 @@ fn has_mixed_id_presence(from: Element<'_>, to: Element<'_>, name: &str) -> bool
     siblings.any(|child| Some(child.id().is_some()) != first)
 }
 
-/// The deletions, creations and moves among the children of one element. `None` if they would
-/// affect an element that no path can name.
+/// Adds the deletions, creations and moves among one element's children to `changes`. Returns
+/// `None` if they would affect an element that no path can name.
 fn diff_child_lists<'a>(
     old: &KeyedChildren<'a>,
     new: &KeyedChildren<'a>,
@@ -292,9 +292,9 @@ fn diff_child_lists<'a>(
     if !only_comments {
         return None;
     }
-    let named_stays =
+    let is_kept_and_addressable =
         |child: &ChildKey| matches!(child, ChildKey::Addressable(_)) && is_kept(child);
-    let mut planned = plan_child_changes(old, new, path, &named_stays)?;
+    let mut planned = plan_child_changes(old, new, path, &is_kept_and_addressable)?;
     changes.deletions.append(&mut planned.deletions);
     changes.non_deletions.append(&mut planned.non_deletions);
     Some(())

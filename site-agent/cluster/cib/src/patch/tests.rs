@@ -117,3 +117,16 @@ fn move_positions_refer_to_final_order() {
     assert_eq!(order_after_moves(&[("1", 3), ("4", 0)]), "4231");
     assert_eq!(order_after_moves(&[("1", 2), ("2", 2)]), "3421");
 }
+
+#[test]
+fn change_that_treats_a_comment_as_an_element_is_rejected() {
+    let doc = Document::parse("<cib><!-- note --></cib>").unwrap();
+    for operation in ["move", "modify", "create"] {
+        let patch = format!(
+            "<diff format='2'><change operation='{operation}' path='/cib/comment' position='0'>\
+             <change-result><a/></change-result></change></diff>"
+        );
+        let result = apply(&doc, &Document::parse(&patch).unwrap());
+        assert!(matches!(result, Err(ApplyError::PathNotFound { .. })), "{operation}");
+    }
+}

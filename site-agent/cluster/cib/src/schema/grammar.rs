@@ -87,7 +87,7 @@ fn tokenize(line: &str) -> Vec<String> {
                     tokens.push(c.to_string());
                 }
             }
-            // Quantifiers and version bounds follow their item without a space.
+            // Quantifiers and version bounds start a new token, although no space precedes them.
             '?' | '*' | '+' => {
                 if !word.is_empty() {
                     tokens.push(std::mem::take(&mut word));

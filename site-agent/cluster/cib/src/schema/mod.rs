@@ -234,7 +234,8 @@ impl<'a> Validator<'a> {
         self.problems.push(Problem::new(element, message, hint));
     }
 
-    /// Does not recurse. The children that have a rule are pushed onto `stack`.
+    /// Does not recurse. Instead, each child that the schema knows is pushed onto `stack` with its
+    /// grammar rule.
     fn validate_element(
         &mut self,
         element: Element<'a>,

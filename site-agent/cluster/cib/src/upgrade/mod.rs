@@ -36,7 +36,7 @@ pub fn upgrade(doc: &Document) -> Result<UpgradedCib, Vec<Problem>> {
     let renamed = settings::translate_settings(&acls_only.doc);
     let mut candidates = [acls_only, renamed];
     let mut fewest_problems: Option<Vec<Problem>> = None;
-    // A hand-edited file may use features of a later schema than it declares.
+    // Try every 3.x schema, because a hand-edited file may use newer features than it declares.
     for schema in Schema::all_v3() {
         for index in 0..candidates.len() {
             let doc = &mut candidates[index].doc;

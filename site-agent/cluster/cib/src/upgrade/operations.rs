@@ -38,7 +38,8 @@ pub(super) fn translate_operations(doc: &mut Document, resource: Element<'_>) {
     }
 }
 
-/// The sets without a rule. A set with a rule cannot be moved, so its errors are just reported.
+/// Returns the sets without a rule. Pairs under a rule are not translated, because moving them
+/// would lose their condition. Validation reports them instead.
 fn unconditional_sets<'a>(parent: Element<'a>, name: &'a str) -> impl Iterator<Item = Element<'a>> {
     parent.children_named(name).filter(|set| !has_rule(*set))
 }
@@ -65,8 +66,8 @@ fn get_or_create_meta_set(doc: &mut Document, op: Element<'_>) -> NodeId {
     set
 }
 
-/// Moves `requires` from the operations to the resource. Of the operations that start it, the last
-/// one counts. An attribute wins over a pair in `meta_attributes`, and that wins over a parameter.
+/// If several start or promote operations set `requires`, the last one wins. The operation's XML
+/// attribute takes precedence over `meta_attributes`, and those over `instance_attributes`.
 fn move_requires_to_resource(doc: &mut Document, resource: Element<'_>, ops: &[Element<'_>]) {
     let is_starting =
         |op: &Element<'_>| STARTING_OPERATIONS.contains(&op.attr("name").unwrap_or_default());

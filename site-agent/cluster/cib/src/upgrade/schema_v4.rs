@@ -1,7 +1,8 @@
 //! Translates the features that schema 4.0 has removed.
 //!
-//! New elements get the same ids as with `cibadmin --upgrade`. There is one difference. That
-//! command loses the score of a location with a lifetime, so the location has no effect afterwards.
+//! New elements get the same ids as with `cibadmin --upgrade`. Unlike that command, this module
+//! keeps the score of a location constraint that has a lifetime. Without its score, the constraint
+//! would have no effect.
 
 use super::{UpgradedCib, add_nvpair, configuration_section, dropped_setting_warning};
 use crate::ids::IdIndex;
@@ -9,7 +10,7 @@ use crate::xml::{Document, Element, NodeId};
 
 const GENERATED_ID_PREFIX: &str = "pcmk__3_10_upgrade";
 
-/// Options that were renamed. Those without a new name were removed.
+/// Each entry has an option's old name and its new name, or `None` if the option was removed.
 const OBSOLETE_OPTIONS: &[(&str, Option<&str>)] = &[
     ("crmd-finalization-timeout", Some("join-finalization-timeout")),
     ("crmd-integration-timeout", Some("join-integration-timeout")),
@@ -17,7 +18,8 @@ const OBSOLETE_OPTIONS: &[(&str, Option<&str>)] = &[
     ("remove-after-stop", None),
 ];
 
-/// Translates a configuration of schema 3. Anything that schema 4.0 cannot express is kept.
+/// Translates a configuration of schema 3. A construct that this module does not handle is left
+/// unchanged, even if schema 4.0 rejects it.
 pub fn upgrade_to_v4(old: &Document) -> UpgradedCib {
     let mut translator =
         V4Translator { ids: IdIndex::new(old), doc: old.clone(), warnings: Vec::new() };

@@ -26,7 +26,8 @@ enum Replacement {
 enum ValueFilter {
     Any,
     OneOf(&'static [&'static str]),
-    /// Matches a single mapping that starts with this prefix. The translation strips the prefix.
+    /// Matches a value that starts with this prefix and is not a comma-separated list, such as
+    /// `port:uuid`. The translation strips the prefix.
     MappingPrefix(&'static str),
 }
 
@@ -315,7 +316,8 @@ impl SettingsTranslator {
         let config = configuration.child("crm_config");
         let sets: Vec<Element<'_>> =
             config.into_iter().flat_map(|c| c.children_named("cluster_property_set")).collect();
-        // A set with a rule cannot be moved. Its errors are reported with their lines.
+        // Skip sets with a rule, because a moved pair would lose its condition. Validation reports
+        // their obsolete pairs.
         for pair in sets.iter().filter(|set| !has_rule(**set)).flat_map(|set| set.children()) {
             let Some(rule) = find_rule(CLUSTER_OPTION_RULES, pair) else { continue };
             if self.translate_pair(pair, rule) {

@@ -108,10 +108,10 @@ impl<'a> Resource<'a> {
     }
 }
 
-/// A resource's attribute sets of one kind, after those of its template.
+/// Yields the template's attribute sets of one kind, followed by the resource's own.
 ///
-/// They are one list for [`crate::nvset::NvPairs::merge_sets`]. The highest score wins. With equal
-/// scores the last set wins, which is the resource's own.
+/// The order matters to [`crate::nvset::NvPairs::merge_sets`]: among sets with equal scores the
+/// last one wins, so the resource overrides its template.
 pub fn attribute_sets<'a>(
     resource: Element<'a>,
     template: Option<Element<'a>>,

@@ -23,8 +23,9 @@ pub const DEFAULT_OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 /// Default start and stop timeout on Tierce nodes for system services and contained resources.
 /// These are killed on timeout, so the value exceeds systemd's 90 s.
 pub const SERVICE_TIMEOUT: Duration = Duration::from_secs(100);
-/// Followed by `start-` or `stop-` and a resource's id, it names a node attribute. Its value, in
-/// milliseconds, replaces [`SERVICE_TIMEOUT`] for a unit that has a longer timeout of its own.
+/// The prefix of the node attributes `tierce-timeout-start-<id>` and `tierce-timeout-stop-<id>`.
+/// Their value, in milliseconds, replaces [`SERVICE_TIMEOUT`] for a resource whose systemd unit has
+/// a longer timeout.
 pub const TIMEOUT_ATTRIBUTE_PREFIX: &str = "tierce-timeout-";
 
 /// `contained` is the value of the resource's `tierce-contained` meta-attribute.
@@ -49,7 +50,8 @@ enum TeardownAction {
     Stop,
 }
 
-/// The id is that of a primitive or bundle, except in arguments that go to `expand_step`.
+/// A resource id and an action on that resource. The graph stores only steps of primitives and
+/// bundles; `expand_step` converts a step of a group, clone, template or tag into those.
 type TeardownStep<'a> = (&'a str, TeardownAction);
 
 /// Returns each ticket's teardown, assuming that every operation takes its full timeout.
@@ -88,7 +90,8 @@ pub fn weighted_ticket_teardowns<'a>(
         for (ticket, effect) in dependencies.tickets {
             let (names, steps) = steps.entry(ticket).or_default();
             names.insert(dependencies.top_level_id);
-            // The cluster does not stop a frozen resource, but it still has to end with the ticket.
+            // A resource with the loss policy `freeze` counts as a full stop. The cluster leaves it
+            // running, but it must still stop before another site may take the ticket.
             let actions = if effect == LossEffect::Demote {
                 &[TeardownAction::Demote][..]
             } else {
@@ -205,7 +208,7 @@ impl<'a> TeardownGraph<'_, 'a> {
         timeout_ms.filter(|ms| *ms > 0).map(Duration::from_millis)
     }
 
-    /// Expands a step on a collective, template or tag into the steps on its primitives and
+    /// Expands a step on a group, clone, template or tag into the steps on its primitives and
     /// bundles.
     fn expand_step(&self, (id, action): TeardownStep<'a>) -> Vec<TeardownStep<'a>> {
         let named = tag_members(id, self.ids).unwrap_or_else(|| vec![id]);

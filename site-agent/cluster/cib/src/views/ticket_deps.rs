@@ -25,7 +25,7 @@ pub enum LossEffect {
     Stop,
 }
 
-/// Exists only for primitives and bundles.
+/// The tickets that one primitive or bundle depends on. Groups and clones have no such entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TicketDependencies<'a> {
     /// The outermost enclosing resource, or the resource itself if it has no parent.
@@ -202,8 +202,8 @@ impl<'a> DependencyGraph<'_, 'a> {
             {
                 match operands {
                     Operands::Pair(dependent, primary) => self.add_dependency(*dependent, *primary),
-                    // Each set depends on the next set, but a member depends on the previous
-                    // member.
+                    // In a colocation, each set depends on the next set, whereas within a set each
+                    // member depends on the previous member.
                     Operands::Sets(sets) => self.add_set_dependencies(sets, false),
                 }
             }

@@ -10,8 +10,8 @@
 //! the source, unless it had to be decoded or was set later.
 //!
 //! Invariants:
-//! - `parse(x).write() == x`, always.
-//! - `parse(d.write())` has the elements, attributes and comments of `d`, after any edits.
+//! - `parse(x).to_xml() == x`, always.
+//! - `parse(d.to_xml())` has the elements, attributes and comments of `d`, after any edits.
 //! - The parser never recurses, expands only XML's five entities, and refuses a DOCTYPE. So the
 //!   cost of a hostile text is at most proportional to its length ([`limits`]).
 //! - Node ids stay valid through every edit. A removed node just becomes unreachable.

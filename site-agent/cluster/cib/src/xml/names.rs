@@ -1,8 +1,8 @@
 //! Interned names of elements and attributes.
 //!
-//! A CIB has a hundred names and millions of uses. A tree keeps the lookup deterministic and safe
-//! from hash collisions. The parser rarely needs it, because a name is nearly always followed by
-//! the same name as last time ([`NameInterner::lookup_after`]).
+//! A large CIB uses about a hundred distinct names millions of times. A `BTreeMap` keeps the lookup
+//! deterministic and safe from hash collisions. The parser rarely searches that map, because a name
+//! is nearly always followed by the same name as last time ([`NameInterner::lookup_after`]).
 
 use std::collections::BTreeMap;
 

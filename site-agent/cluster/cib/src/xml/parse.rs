@@ -79,9 +79,9 @@ struct Parser<'t> {
 impl<'t> Parser<'t> {
     fn new(text: &'t str) -> Parser<'t> {
         let bytes = text.as_bytes();
-        // Reserve upper bounds, so that the arenas never move: each node has a '<' and each
-        // attribute a '='. The reservation is also capped by the text's size, at more than a CIB
-        // needs.
+        // Size the arenas in advance to avoid reallocation: each node has a '<' and each attribute
+        // a '='. The capacity is capped in proportion to the text's size, so that hostile input
+        // cannot force a huge allocation. A real CIB stays below the cap.
         let (mut nodes, mut attrs) = (0, 0);
         for byte in bytes {
             nodes += usize::from(*byte == b'<');
@@ -136,7 +136,7 @@ impl<'t> Parser<'t> {
         if self.root == NO_NODE { Err(ParseErrorKind::NoRootElement) } else { Ok(()) }
     }
 
-    /// `<?xml …?>`: only its encoding matters.
+    /// Skips the `<?xml …?>` declaration, if any. Only its encoding is checked.
     fn parse_declaration(&mut self) -> Result<(), ParseErrorKind> {
         let rest = &self.text[self.pos..];
         if !rest.starts_with("<?xml") || !rest[5..].starts_with([' ', '\t', '\r', '\n']) {
@@ -200,7 +200,8 @@ impl<'t> Parser<'t> {
     /// Returns the byte length of the current character, or an error if XML forbids it.
     fn check_character(&self) -> Result<usize, ParseErrorKind> {
         let character = self.text[self.pos..].chars().next().unwrap_or('\0');
-        let is_forbidden = matches!(character, '\0'..='\u{8}' | '\u{b}' | '\u{c}' | '\u{e}'..='\u{1f}')
+        let is_forbidden = matches!(character,
+            '\0'..='\u{8}' | '\u{b}' | '\u{c}' | '\u{e}'..='\u{1f}')
             || matches!(character, '\u{fffe}' | '\u{ffff}');
         if is_forbidden {
             return Err(ParseErrorKind::BadCharacter(u32::from(character)));

@@ -109,7 +109,8 @@ impl Document {
         out.push('>');
     }
 
-    /// From the last child's end to the end of the element, if it has an end tag in the source.
+    /// Returns the source text after the element's last child, including the end tag. Returns
+    /// `None` for a self-closing or newly created element.
     fn source_tail(&self, node: u32) -> Option<&str> {
         let record = self.record(node);
         let tail = &self.source[record.trailing_text_start as usize..record.end as usize];

@@ -73,7 +73,8 @@ fn patches_and_digests_interoperate_with_pacemaker() {
     let rounds = super::env_u64_or("CIB_ORACLE_ROUNDS", 60);
     let documents = super::seed_documents();
     let tools = ToolWorkspace { dir: tempfile::tempdir().expect("create temp dir") };
-    let (mut nameless, mut crm_diff_patches, mut refused, mut mismatches) = (0, 0, 0, Vec::new());
+    let (mut unaddressable, mut crm_diff_patches, mut refused, mut mismatches) =
+        (0, 0, 0, Vec::new());
     for round in 0..rounds {
         let (old, new) = random_cib_pair(&mut random, &documents);
         let old_file = tools.write_file("old.xml", &old.to_xml());
@@ -92,7 +93,7 @@ fn patches_and_digests_interoperate_with_pacemaker() {
             mismatches.push(format!("{round}: disk digest {digest:?}"));
         }
         match patch::diff(&old, &new) {
-            Err(patch::DiffError::UnaddressableChange(_)) => nameless += 1,
+            Err(patch::DiffError::UnaddressableChange(_)) => unaddressable += 1,
             Err(error) => mismatches.push(format!("{round}: {error}")),
             Ok(ours) => {
                 let result = patch::apply(&old, &ours).map(|doc| canonical::serialize(doc.root()));
@@ -138,11 +139,14 @@ fn patches_and_digests_interoperate_with_pacemaker() {
         }
     }
     eprintln!(
-        "{rounds} pairs: {nameless} without a patch, {crm_diff_patches} patches of crm_diff of \
-         which it refuses {refused} itself, {} differ",
+        "{rounds} pairs: {unaddressable} without a patch, {crm_diff_patches} patches of \
+         crm_diff of which it refuses {refused} itself, {} differ",
         mismatches.len()
     );
-    assert!(nameless * 10 < rounds && crm_diff_patches * 2 > rounds, "most pairs have patches");
+    assert!(
+        unaddressable * 10 < rounds && crm_diff_patches * 2 > rounds,
+        "most pairs have patches"
+    );
     assert!(mismatches.is_empty(), "{mismatches:#?}");
 }
 

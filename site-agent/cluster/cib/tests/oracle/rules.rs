@@ -309,7 +309,8 @@ fn date_parsing_matches_iso8601_tool() {
     let now = Moment::from_epoch(NOW_EPOCH_SECS, 0).expect("a moment");
     let (mut compared, mut mismatches) = (0, Vec::new());
     for _ in 0..super::env_u64_or("CIB_ORACLE_ROUNDS", 400) {
-        // Avoid day 0 and week 0: we reject them, but Pacemaker 2.1.5 accepts them before a time.
+        // Avoid day 0 and week 0: we reject them, but Pacemaker 2.1.5 accepts them if a time of day
+        // follows.
         let year = 1970 + random.index(100);
         let (month, day) = (random.index(14), 1 + random.index(32));
         let day_text = match random.index(5) {
@@ -359,7 +360,8 @@ fn interval_parsing_matches_crm_simulate() {
         for number in 0..CASES_PER_RUN {
             let value =
                 random.pick(&["1", "7", "20", "500", "90000", "1.5", "-3", "+4", "x", "", " 8"]);
-            // Days and longer units are omitted, because Pacemaker 2.1.5 counts them from day 0.
+            // ISO durations of days or longer are not generated, because Pacemaker 2.1.5 counts
+            // them from day 0 and gets different lengths.
             let units = [
                 "", "s", " s", "sec", "S", "ms", "msec", "us", "min", "m", "M", "h", "hr", "Hour",
                 "d", "x", "s ", "sx",

@@ -35,7 +35,8 @@ fn upgrade_of_mutated_documents_matches_cibadmin() {
     let file = dir.path().join("cib.xml");
     let documents = super::seed_documents();
     if documents.len() == 1 {
-        // The scheduler cases are missing, and `seed_documents` has recorded the skip.
+        // Skip the test, because the scheduler cases are missing. `seed_documents` has already
+        // reported the skip.
         return;
     }
     let rich = Document::parse(documents[0].1.clone()).expect("fixture parses");

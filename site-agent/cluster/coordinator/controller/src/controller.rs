@@ -14,7 +14,7 @@ use tierce_scheduler::{
 use crate::graph::JobGraph;
 use crate::limits::{Limits, RESPONSE_GRACE_PERIOD, SHUTDOWN_TIMEOUT, SLOW_OPERATION_THRESHOLD};
 use release::ActiveReleases;
-use slow_operations::{BusyFamily, PlanTail, survives_replan};
+use slow_operations::{BusyFamily, OutdatedPlanTail, survives_replan};
 
 /// Matches a dispatched command to its result. Never reused, even by a later coordinator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -33,18 +33,20 @@ pub enum Input {
     },
     /// The response to `Effect::RequestPlan`.
     Planned(TransitionPlan),
-    /// The driver must have written the operation's result to the CIB already.
+    /// A dispatched command has ended. For an operation, the driver must write the result to the
+    /// CIB first, so that the next plan sees it.
     CallFinished {
         call: CallId,
         /// True if the result is the one that the plan expected.
         succeeded: bool,
     },
-    /// The node's pending calls are dropped, because it will never respond.
+    /// The node has left the ring. Its pending calls are dropped, because it will never respond to
+    /// them.
     NodeLost {
         node: String,
     },
-    /// Discards pending fencings of the node. Their proof may concern its previous boot, and says
-    /// nothing about what it runs now.
+    /// The node is back in the ring. Pending fencings of it are discarded, because their proof may
+    /// concern its previous boot and would say nothing about what it runs now.
     NodeRejoined {
         node: String,
     },
@@ -60,7 +62,8 @@ pub struct TransitionPlan {
     pub limits: Limits,
     /// Forces a new plan after this time even without a change, for date-based rules.
     pub recheck_after: Option<Duration>,
-    /// Nodes that are not fenced, whatever the jobs say. Jobs that wait for that keep waiting.
+    /// These nodes are not fenced even if the plan says so. The jobs that depend on such a fencing
+    /// stay blocked.
     pub exempt_from_fencing: BTreeSet<String>,
     /// Groups the resources that can affect each other.
     pub families: ResourceFamilies,
@@ -88,8 +91,8 @@ pub enum Effect {
         task: String,
         interval_ms: u64,
     },
-    /// A running operation blocks a release, so its processes must be killed. It then reports a
-    /// failure.
+    /// Kill the processes of a running operation, because it blocks the release of a ticket. The
+    /// driver then reports the call as failed.
     Interrupt {
         call: CallId,
         node: String,
@@ -193,16 +196,16 @@ struct PendingCall {
     transition_job: Option<usize>,
     /// An index into the graph of the active releases.
     release_job: Option<usize>,
-    /// Resources of other families that depended on this call in its original plan. Later plans may
-    /// lack that dependency.
+    /// Resources outside this call's family whose jobs were ordered after it. They are remembered
+    /// when its plan is abandoned, because later plans may lack that ordering and must still wait.
     dependents: BTreeSet<String>,
     /// The call counts against this ticket's share of the concurrency limits.
     ticket: Option<String>,
     /// The executing node. `None` for a fencing, which is not tied to one.
     node: Option<String>,
     operation: Option<PendingOperation>,
-    /// A recurring monitor cannot stand in for a probe: it succeeds if the resource runs, while a
-    /// probe expects it to be stopped.
+    /// True for a recurring monitor. A release must not take its result for that of a probe,
+    /// because the monitor succeeds if the resource runs, while a probe succeeds if it is stopped.
     is_recurring: bool,
     description: String,
     fencing: Option<PendingFencing>,
@@ -214,8 +217,8 @@ struct PendingCall {
 }
 
 impl PendingCall {
-    /// No plan depends on the result of a clone notification, which may take as long as a
-    /// promotion.
+    /// Returns true for a clone notification. Planning never waits for one, because it can take
+    /// long and its result does not affect any plan.
     fn is_notification(&self) -> bool {
         self.operation.as_ref().is_some_and(|op| op.task == Task::Notify)
     }
@@ -224,8 +227,8 @@ impl PendingCall {
         self.fencing.as_ref().is_some_and(|fencing| fencing.node == node && fencing.cuts_power())
     }
 
-    /// The next plan does not wait for notifications or slow operations. Nor does it wait for a
-    /// fencing, because a device may take minutes to fail.
+    /// Returns true if the next plan must wait for this call. It does not wait for notifications,
+    /// slow operations, or fencings, whose devices may take minutes to fail.
     fn blocks_planning(&self) -> bool {
         let is_fencing = self.fencing.as_ref().is_some_and(PendingFencing::cuts_power);
         let is_slow = self.operation.is_some() && self.slow_at.is_none();
@@ -245,7 +248,8 @@ pub struct Controller {
     /// A ticket stays here until the result of its release has been reported.
     lost_tickets: BTreeSet<String>,
     releases: Option<ActiveReleases>,
-    /// While this is set, the running transition is abandoned and the releases are planned first.
+    /// Set if the lost tickets need a new release plan. That plan is requested at once, and any
+    /// running transition is abandoned for it.
     needs_release_plan: bool,
     /// Nodes lost since the current plan was computed. Their remaining notifications are skipped.
     lost_nodes: BTreeSet<String>,
@@ -256,7 +260,7 @@ pub struct Controller {
     families: ResourceFamilies,
     /// The running plan skips these families, because earlier work on them is still in progress.
     held_families: BTreeSet<BusyFamily>,
-    plan_tails: Vec<PlanTail>,
+    plan_tails: Vec<OutdatedPlanTail>,
     effects: VecDeque<Effect>,
 }
 
@@ -305,7 +309,7 @@ impl Controller {
         self.handle_timeouts(now);
         self.advance_releases(now);
         self.advance_plan_tails(now);
-        self.advance(now);
+        self.advance_phase(now);
     }
 
     pub fn poll_effect(&mut self) -> Option<Effect> {
@@ -385,7 +389,8 @@ impl Controller {
         if let Some(index) = call.release_job {
             releases.graph.mark_done(index);
         }
-        // A plan that does not know of this fencing would repeat it, or wait for the node.
+        // A finished fencing invalidates each plan that did not include it. Such a plan would
+        // repeat the fencing, or keep waiting for the dead node.
         if call.fencing.is_some_and(|fencing| fencing.cuts_power()) {
             let reason = format!("{} has ended", call.description);
             if call.release_job.is_none() {
@@ -406,7 +411,7 @@ impl Controller {
         if action == "on" {
             return self.effects.push_back(Effect::WriteStatus(StatusChange::Unfenced { node }));
         }
-        // The node's running operations have ended with it.
+        // The fenced node will never respond to its pending calls.
         self.pending_calls.retain(|_, call| call.node.as_ref() != Some(&node));
         self.effects.push_back(Effect::WriteStatus(StatusChange::Fenced { node }));
     }
@@ -448,7 +453,7 @@ impl Controller {
         }
     }
 
-    fn advance(&mut self, now: Duration) {
+    fn advance_phase(&mut self, now: Duration) {
         loop {
             match std::mem::replace(&mut self.phase, Phase::Idle) {
                 Phase::Idle => {
@@ -481,8 +486,8 @@ impl Controller {
     }
 
     /// Starts the jobs that are ready, and returns whether the graph has ended. An outdated plan
-    /// starts only jobs that follow from completed ones: clone instances are notified of a
-    /// promotion, whatever has changed since.
+    /// starts only the jobs for which `survives_replan` is true, such as the notifications that
+    /// clone instances must get after a promotion.
     fn advance_transition(&mut self, now: Duration, mut graph: JobGraph) -> bool {
         let (is_current, lost_nodes) = (self.replan_reason.is_none(), self.lost_nodes.clone());
         let is_eligible = |job: &Job| is_current || survives_replan(job, &lost_nodes);
@@ -496,7 +501,7 @@ impl Controller {
             };
             let Some(index) = graph.ready_jobs().find(is_startable) else { break };
             graph.mark_running(index);
-            if self.dispatch(now, Some(index), graph.job(index)) {
+            if self.dispatch_job(now, Some(index), graph.job(index)) {
                 graph.mark_done(index);
             }
         }
@@ -508,7 +513,8 @@ impl Controller {
             self.effects.push_back(Effect::Notify(ControllerEvent::TransitionComplete));
             return true;
         }
-        // With nothing running, the graph can make no progress. It waits for a change.
+        // Give the graph up if it is stuck, with no call left to unblock it, or if it is outdated
+        // and the next plan need not wait for any call.
         if self.pending_calls.is_empty()
             || !is_current && !self.pending_calls.values().any(PendingCall::blocks_planning)
         {
@@ -593,7 +599,7 @@ impl Controller {
     }
 
     /// Emits the effect for a job. Returns true if the job is complete without a response.
-    fn dispatch(&mut self, now: Duration, index: Option<usize>, job: &Job) -> bool {
+    fn dispatch_job(&mut self, now: Duration, index: Option<usize>, job: &Job) -> bool {
         let call = CallId(self.last_call_id + 1);
         let node = job.node.clone().unwrap_or_default();
         let mut pending = PendingCall {
@@ -626,7 +632,7 @@ impl Controller {
                 let operation = operation.clone();
                 Effect::Execute { call, node, operation }
             }
-            JobKind::Cancel { rsc, task, interval } => {
+            JobKind::Cancel { rsc, task, interval_ms: interval } => {
                 let (rsc, task, interval) = (rsc.clone(), task.clone(), *interval);
                 Effect::CancelRecurring { call, node, rsc, task, interval_ms: interval }
             }

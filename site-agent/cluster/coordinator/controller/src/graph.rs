@@ -13,7 +13,7 @@ enum JobState {
     Done,
 }
 
-/// All vectors are indexed by the job's position in `jobs`.
+/// The execution state of a plan's jobs. All vectors are indexed by the job's position in `jobs`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct JobGraph {
     jobs: Vec<Job>,
@@ -146,15 +146,15 @@ mod tests {
     use super::*;
 
     fn job(after: &[usize], priority: i32) -> Job {
-        let work = JobKind::Shutdown;
-        let what = String::new();
+        let kind = JobKind::Shutdown;
+        let description = String::new();
         Job {
             prerequisites: after.to_vec(),
-            description: what,
+            description,
             node: None,
             resource: None,
             priority,
-            kind: work,
+            kind,
         }
     }
 

@@ -20,7 +20,8 @@
 //! Invariants:
 //! - `in-order`: a job starts only when all its prerequisites have succeeded.
 //! - `one-at-a-time`: a node never runs two operations of the same resource at once.
-//! - `no-stale-step`: after a failure or a change, no step of the old plan starts.
+//! - `no-stale-step`: after a failure or a change, no step of the old plan starts, except the clone
+//!   notifications that must follow its operations.
 //! - `told-when-true`: a ticket is reported as released only when every step of its release has
 //!   succeeded and nothing remains active.
 

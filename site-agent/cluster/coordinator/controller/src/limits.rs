@@ -4,39 +4,43 @@ use std::time::Duration;
 
 use tierce_scheduler::Plan;
 
-/// The maximum number of parallel operations in the site, unless `batch-limit` is set.
+/// How many operations of one ticket may run at once in the site, unless `batch-limit` is set. All
+/// tickets together may run `MAX_TICKET_SHARES` times as many.
 pub const DEFAULT_BATCH_LIMIT: usize = 32;
-/// The maximum number of parallel operations on one node, unless `node-action-limit` is set.
+/// How many operations of one ticket may run at once on a node, unless `node-action-limit` is set.
+/// All tickets together may run `MAX_TICKET_SHARES` times as many.
 pub const DEFAULT_NODE_ACTION_LIMIT: usize = 8;
-/// The site and node limits apply to each ticket separately. All tickets together may use this
-/// multiple of them.
+/// The default site and node limits apply to each ticket separately, so that one ticket's hung
+/// operations cannot block another. All tickets together may use this multiple of the limits.
 pub const MAX_TICKET_SHARES: usize = 4;
 /// After this many consecutive failures, fencing of a node pauses until the cluster changes
 /// (`stonith-max-attempts`).
 pub const DEFAULT_MAX_FENCING_ATTEMPTS: u32 = 10;
 /// A call fails if its node has not responded this long after the operation's timeout.
 pub const RESPONSE_GRACE_PERIOD: Duration = Duration::from_secs(10);
-/// A new plan waits for a running operation for at most this time, so that quick operations cause
-/// no extra plan.
+/// An operation counts as slow after this time, and a new plan no longer waits for it. Waiting for
+/// quicker operations avoids planning again when they end.
 pub const SLOW_OPERATION_THRESHOLD: Duration = Duration::from_millis(200);
 /// The timeout of a fencing, unless `stonith-timeout` is set.
 pub const DEFAULT_FENCING_TIMEOUT: Duration = Duration::from_mins(1);
-/// How long a node may take to shut down by itself (`shutdown-escalation`).
+/// How long the controller waits for a node to leave after permitting its shutdown. Pacemaker's
+/// `shutdown-escalation` has the same default.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(20);
 
 /// The limits on parallel work, from the cluster's options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// From the cluster option `batch-limit`.
+    /// How many operations of one ticket may run at once in the site (`batch-limit`).
     pub max_site_operations: usize,
-    /// From the cluster option `node-action-limit`.
+    /// How many operations of one ticket may run at once on a node (`node-action-limit`).
     pub max_node_operations: usize,
-    /// `MAX_TICKET_SHARES`, or 1 if an operator has set `batch-limit` or `node-action-limit`.
+    /// All tickets together may use this multiple of the site and node limits. It is
+    /// `MAX_TICKET_SHARES`, or 1 if an operator has set either limit.
     pub ticket_shares: usize,
     /// From `migration-limit`. With `None`, only the other limits apply to live migrations.
     pub max_node_migrations: Option<usize>,
     pub fencing_timeout: Duration,
-    /// Counts consecutive failures for one target node.
+    /// Fencing of a node pauses after this many consecutive failures.
     pub max_fencing_attempts: u32,
 }
 

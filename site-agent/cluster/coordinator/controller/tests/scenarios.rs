@@ -62,7 +62,7 @@ fn set_ticket_granted(site: &mut SimulatedSite, ticket: &str, granted: bool) {
     });
 }
 
-fn revoke_web_ticket(site: &mut SimulatedSite) {
+fn revoke_ticket_of_web_resource(site: &mut SimulatedSite) {
     set_ticket_granted(site, "t", false);
 }
 
@@ -84,7 +84,7 @@ fn ticket_release_does_not_wait_for_unrelated_operation() {
     }
     let slow = site.pending_call_for("slow");
 
-    revoke_web_ticket(&mut site);
+    revoke_ticket_of_web_resource(&mut site);
     assert!(site.command_log.last().unwrap().starts_with("stop web"), "{:?}", site.command_log);
     let stop = site.pending_call_for("web");
     site.complete_command(stop);
@@ -99,7 +99,7 @@ fn ticket_loss_interrupts_start_of_its_resource() {
         let call = *site.pending.keys().next().unwrap();
         site.complete_command(call);
     }
-    revoke_web_ticket(&mut site);
+    revoke_ticket_of_web_resource(&mut site);
     let [.., interrupt, stop] = &site.command_log[..] else { panic!("{:?}", site.command_log) };
     assert!(
         interrupt.starts_with("interrupt") && stop.starts_with("stop web"),
@@ -119,7 +119,7 @@ fn ticket_loss_interrupts_start_of_its_resource() {
 fn failed_stop_requires_fencing_before_ticket_is_released() {
     let mut site = settled_site("", "");
     site.failing_commands.push("stop web".to_owned());
-    revoke_web_ticket(&mut site);
+    revoke_ticket_of_web_resource(&mut site);
     let stop = site.pending_call_for("web");
     site.complete_command(stop);
     assert_eq!(site.events, [], "it still runs");
@@ -149,7 +149,7 @@ fn a_lost_node_is_fenced_before_its_resources_start_elsewhere() {
     let running = ["n1", "n2"].map(|n| before.contains(&format!("start web on {n}")));
     match running {
         [true, _] => {
-            assert!(position("start web on n2") > position("reboot n1"), "{:?}", site.command_log)
+            assert!(position("start web on n2") > position("reboot n1"), "{:?}", site.command_log);
         }
         _ => assert_eq!(position("start web on n1"), None, "{:?}", site.command_log),
     }
@@ -195,11 +195,14 @@ fn outdated_plan_starts_nothing_and_unanswered_call_times_out() {
     assert_eq!(site.command_log.len(), dispatched);
     advance_past_slow_threshold(&mut site);
     assert!(!site.command_log.iter().any(|l| l.starts_with("start web")), "{:?}", site.command_log);
-    // The node never answers.
+    // Let the pending start time out, as if its node never responded.
     site.now = site.controller.poll_deadline().unwrap() + Duration::from_secs(1);
     site.controller.step(site.now, Input::Tick);
     let effects: Vec<Effect> = std::iter::from_fn(|| site.controller.poll_effect()).collect();
-    let late = |e: &Effect| matches!(e, Effect::Notify(ControllerEvent::CallTimedOut { description: what }) if what.contains("slow"));
+    let late = |e: &Effect| {
+        matches!(e, Effect::Notify(ControllerEvent::CallTimedOut { description })
+            if description.contains("slow"))
+    };
     assert!(effects.iter().any(late), "{effects:?}");
     assert!(matches!(effects.last(), Some(Effect::RequestPlan { .. })), "{effects:?}");
 }
@@ -258,7 +261,8 @@ fn advance_past_slow_threshold(site: &mut SimulatedSite) {
     site.step(Input::Tick);
 }
 
-/// `hung_command` is a prefix such as `start slow`. An empty string completes everything.
+/// Completes pending commands until only operations that match `hung_command` remain. That is a
+/// prefix such as `start slow`; an empty string completes everything.
 fn complete_all_except(site: &mut SimulatedSite, hung_command: &str) {
     let completes = |command: &PendingCommand| match command {
         PendingCommand::Operation(o) => {
@@ -284,7 +288,7 @@ fn grant_while_operation_hangs(
     hung_command: &str,
 ) -> SimulatedSite {
     let mut site = two_node_site(extra_resources, constraints);
-    revoke_web_ticket(&mut site);
+    revoke_ticket_of_web_resource(&mut site);
     complete_all_except(&mut site, hung_command);
     assert!(
         !site.pending.is_empty() && count_commands(&site, "start web") == 0,
@@ -422,13 +426,13 @@ fn groups_sets_tags_templates_and_utilization_merge_families() {
 #[test]
 fn a_release_does_not_interrupt_a_stop_whose_history_was_erased() {
     let mut site = settled_site("", "");
-    revoke_web_ticket(&mut site);
+    revoke_ticket_of_web_resource(&mut site);
     let PendingCommand::Operation(stop) = &site.pending[&site.pending_call_for("web")] else {
         panic!()
     };
     let (node, rsc) = (stop.record.node.clone(), stop.record.rsc.clone());
     site.write_status(&[StatusChange::DeleteHistory { node, instance: rsc.clone(), rsc }]);
-    revoke_web_ticket(&mut site);
+    revoke_ticket_of_web_resource(&mut site);
     assert!(
         count_commands(&site, "interrupt") == 0 && !is_released(&site, "t"),
         "{:?}",
@@ -459,7 +463,7 @@ fn slow_release_does_not_delay_another_ticket() {
         set_ticket_granted(&mut site, "u", false);
         complete_all_except(&mut site, hung_command);
         site.command_log.clear();
-        revoke_web_ticket(&mut site);
+        revoke_ticket_of_web_resource(&mut site);
         complete_all_except(&mut site, hung_command);
         assert_eq!(count_commands(&site, "interrupt"), 0, "{:?}", site.command_log);
         assert!(is_released(&site, "t"), "{:?}", site.command_log);

@@ -77,7 +77,8 @@ fn replanning_preserves_ordering_behind_slow_operation() {
         JobKind::Operation(o) if o.record.task != Task::Notify => Some(operation_key(o)),
         _ => None,
     };
-    // This case cannot be replanned midway, because its ordering constraints form a cycle.
+    // The case `bug-rh-1097457` is skipped, because its ordering constraints form a cycle when it
+    // is replanned midway.
     for path in scheduler_cases::input_paths()
         .into_iter()
         .filter(|path| !path.ends_with("bug-rh-1097457.xml"))
@@ -96,7 +97,10 @@ fn replanning_preserves_ordering_behind_slow_operation() {
             }
             let dependents = jobs.iter().zip(waits).filter(|(_, waits)| *waits);
             let dependents: Vec<String> = dependents.filter_map(|(job, _)| name(job)).collect();
-            let completes = |command: &PendingCommand| !matches!(command, PendingCommand::Operation(o) if operation_key(o) == hung);
+            let completes = |command: &PendingCommand| match command {
+                PendingCommand::Operation(o) => operation_key(o) != hung,
+                _ => true,
+            };
             let mut site = SimulatedSite::new(doc.clone(), now);
             for replanned in [false, true] {
                 if replanned {

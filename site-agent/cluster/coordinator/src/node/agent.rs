@@ -1,9 +1,9 @@
 //! Selects the node whose agent is active, and decides which journal writes are durable.
 //!
 //! Only one agent is active at a time. The role becomes vacant when that agent resigns, or when a
-//! quorate ring forms without its node. An agent's right to act without a write ends when its
-//! node's ring loses quorum, and that happens before any other ring gains it. If quorum does not
-//! guarantee that (`two_node`), the node must be known to be off.
+//! quorate ring forms without its node. The latter is safe because an agent may act only while its
+//! ring is quorate, and one ring loses quorum before another gains it. With `two_node`, two rings
+//! can be quorate at once, so the agent's node must first be fenced or leave cleanly.
 
 use tierce_ring::Guarantee;
 use tierce_scheduler::history::{NodePresence, StatusChange};
@@ -16,7 +16,8 @@ use crate::replica::RingState;
 
 use super::Node;
 
-/// A result that arrived while the ring was breaking. Only the next ring can confirm it.
+/// The result of a message that was delivered without proof that a quorum has it, usually while the
+/// ring was breaking. It is held back until a later ring confirms it.
 #[derive(Debug)]
 pub(super) enum UnconfirmedResult {
     Response { request_id: u64, result: Result<(), ChangeError> },
@@ -25,8 +26,8 @@ pub(super) enum UnconfirmedResult {
 }
 
 impl Node {
-    /// `Some` if an agent has connected, and `None` if it has exited. Either way the local agent is
-    /// not active afterwards.
+    /// `store_id` is `Some` if an agent has connected, and `None` if it has exited. In both cases
+    /// any earlier activation of the local agent ends.
     pub(super) fn handle_agent_presence(&mut self, store_id: Option<[u8; 16]>) {
         (self.connected_agent, self.agent_activation, self.is_agent_stopping) =
             (store_id, None, false);
@@ -44,8 +45,9 @@ impl Node {
     /// Claims the active role if it is vacant and a local agent is connected. Resigns it if the
     /// local agent has exited.
     pub(super) fn claim_or_resign_agent_role(&mut self) {
-        let is_idle =
-            self.pending_claim.is_none() && self.unconfirmed.is_empty() && !self.is_agent_stopping;
+        let is_idle = self.pending_claim.is_none()
+            && self.unconfirmed_results.is_empty()
+            && !self.is_agent_stopping;
         if !is_idle
             || self.agent_activation.is_some()
             || self.replica.is_awaiting_snapshot()
@@ -71,11 +73,11 @@ impl Node {
     /// can be quorate.
     fn is_agent_role_vacant(&self, ring_seq: u64) -> bool {
         let names = self.member_names();
-        let is_member = |acting: &str| names.values().any(|name| name == acting);
-        self.active_agent_node().is_none_or(|acting| {
+        let is_member = |active_node: &str| names.values().any(|name| name == active_node);
+        self.active_agent_node().is_none_or(|active_node| {
             self.fencing.vote_rules.guarantees_single_quorum()
                 && self.ring_state().seq == ring_seq
-                && !is_member(acting)
+                && !is_member(active_node)
         })
     }
 
@@ -192,7 +194,7 @@ impl Node {
         if is_safe {
             self.emit_confirmed(pending);
         } else {
-            self.unconfirmed.push(pending);
+            self.unconfirmed_results.push(pending);
         }
     }
 
@@ -221,7 +223,7 @@ impl Node {
     /// Called for each new view. `replica_survived` means that the ring is quorate and continues
     /// with this node's replica.
     pub(super) fn resolve_unconfirmed(&mut self, replica_survived: bool) {
-        for pending in std::mem::take(&mut self.unconfirmed) {
+        for pending in std::mem::take(&mut self.unconfirmed_results) {
             match pending {
                 pending if replica_survived => self.emit_confirmed(pending),
                 UnconfirmedResult::Response { request_id, .. } => {
@@ -230,7 +232,7 @@ impl Node {
                 // Results for the agent stay pending until the site continues. They are dropped if
                 // it continues with another replica.
                 _ if self.replica.is_awaiting_snapshot() => {}
-                pending => self.unconfirmed.push(pending),
+                pending => self.unconfirmed_results.push(pending),
             }
         }
     }
@@ -257,10 +259,11 @@ impl Node {
         }
     }
 
-    /// Writes a change of the journal to disk, together with the last quorate ring. A node that was
-    /// off must not take the older copy of a node that was merely cut off.
+    /// Writes a change of the journal to disk, together with the number of the last quorate ring.
+    /// That number decides which replica wins a merge. Without it, a restarted node would lose its
+    /// newer replica to the older one of a node that kept running in a minority.
     pub(super) fn persist_journal(&mut self, write: JournalWrite) {
-        self.replica.copy_ring_to_journal();
+        self.replica.copy_quorate_ring_to_journal_head();
         self.effects.push_back(Effect::PersistJournal(self.journal().head, write));
     }
 

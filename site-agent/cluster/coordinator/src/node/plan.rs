@@ -112,7 +112,8 @@ fn is_fencing_requested(state: Element<'_>) -> bool {
 }
 
 impl Node {
-    /// The configured nodes. The names that ring members announce take precedence.
+    /// Returns the nodes from the settings, merged with the current ring members. If the two
+    /// disagree about a name, the one that the member announces wins.
     pub(super) fn node_list(&self) -> NodeList {
         let named = self.member_names().into_iter().filter(|(_, name)| !name.is_empty());
         self.fencing.node_list.merged_with(named.collect())
@@ -150,7 +151,7 @@ impl Node {
                     return TransitionPlan::default();
                 }
             };
-        let mut withheld = self.withhold_fencings(clock, &reasons, node_list);
+        let mut withheld = self.fencings_to_withhold(clock, &reasons, node_list);
         let costs_quorum = |s: &WithheldFencing| {
             matches!(s.withhold_reason, WithholdReason::WouldLoseQuorum { .. })
         };
@@ -158,9 +159,10 @@ impl Node {
             && let Some(doc) = downgrade_loss_policy(self.replica.clone_cib())
             && let Ok(fallback) = run_scheduler(doc, clock.wall, lost_tickets)
         {
-            // The resources of a lost ticket must still stop.
+            // Fencing for `loss-policy=fence` would cost quorum, but the resources of a lost ticket
+            // must still end. So use the plan that stops them instead.
             (planned, reasons) = fallback;
-            withheld = self.withhold_fencings(clock, &reasons, node_list);
+            withheld = self.fencings_to_withhold(clock, &reasons, node_list);
         }
         planned.exempt_from_fencing =
             withheld.iter().map(|withheld| withheld.node.clone()).collect();
@@ -171,8 +173,8 @@ impl Node {
                 planned.recheck_after.map(|recheck_after| recheck_after.min(remaining));
         }
         self.fencing.reasons = reasons;
-        // Cancel requests that would cost quorum. Otherwise they would take effect unexpectedly
-        // later.
+        // Cancel the operator's fencing requests that would cost quorum. If they stayed in the CIB,
+        // they would take effect unexpectedly once more nodes have joined.
         self.cancel_fencing_requests(|node| {
             withheld.iter().any(|s| s.node == node && costs_quorum(s))
         });
@@ -188,7 +190,7 @@ impl Node {
         planned
     }
 
-    fn withhold_fencings(
+    fn fencings_to_withhold(
         &self,
         clock: ClockReading,
         reasons: &BTreeMap<String, String>,
@@ -231,7 +233,7 @@ impl Node {
     /// Refuses the request if the remaining nodes would lose quorum.
     pub(super) fn request_fencing(&mut self, clock: ClockReading, request_id: u64, node: String) {
         let reasons = BTreeMap::from([(node.clone(), "fencing was requested".to_owned())]);
-        let withheld = self.withhold_fencings(clock, &reasons, &self.node_list());
+        let withheld = self.fencings_to_withhold(clock, &reasons, &self.node_list());
         let costs_quorum = |s: &WithheldFencing| {
             matches!(s.withhold_reason, WithholdReason::WouldLoseQuorum { .. })
         };
@@ -245,8 +247,9 @@ impl Node {
         );
     }
 
-    /// Drops fencing requests, and returns whether there were any. It uses one message, because the
-    /// remaining requests could take effect between two.
+    /// Cancels the fencing requests of the selected nodes, and returns whether there were any. All
+    /// are cancelled in one message, because a plan made between two messages could execute the
+    /// remaining requests.
     fn cancel_fencing_requests(&mut self, is_selected: impl Fn(&str) -> bool) -> bool {
         let requested = node_states(self.replica.cib())
             .filter(|(name, state)| is_selected(name) && is_fencing_requested(*state));
@@ -279,13 +282,13 @@ impl Node {
         ));
     }
 
-    /// A node has joined, so no fencing from before may mark it as down.
+    /// Ensures that a fencing from before the node rejoined does not leave it marked as down.
     pub(super) fn handle_node_rejoined(&mut self, clock: ClockReading, node: String) {
         let fenced = StatusChange::Fenced { node: node.clone() };
         let mut sent = self
             .controller_writes
             .iter()
-            .filter_map(|tag| self.undelivered.get(tag).or(self.retry_queue.get(tag)));
+            .filter_map(|tag| self.undelivered_messages.get(tag).or(self.retry_queue.get(tag)));
         let marks_fenced =
             |message| matches!(message, Ok(Message::Status(changes)) if changes.contains(&fenced));
         if sent.any(|(bytes, _)| marks_fenced(postcard::from_bytes(bytes))) {
@@ -303,7 +306,8 @@ impl Node {
         &self.fencing.withheld
     }
 
-    /// Broadcasts a history entry first, because the node that fences may be the next to die.
+    /// Broadcasts a history entry before it switches a node off, so that a record remains even if
+    /// this node dies during the fencing.
     pub(super) fn start_fencing(
         &mut self,
         clock: ClockReading,
@@ -332,9 +336,10 @@ impl Node {
         self.effects.push_back(Effect::Fence { call, node, action, reason });
     }
 
-    /// Resubmits the fencings that this node remembers and that are newer than any in the copy that
-    /// it took. After a site-wide power loss, only some nodes may know the last ones.
-    pub(super) fn resubmit_missing_fencings(&mut self, previous_cib: &Document) {
+    /// After a snapshot has replaced `previous_cib`, broadcasts the fencing history entries of
+    /// `previous_cib` that are newer than any in the snapshot. After a site-wide power loss, only
+    /// some nodes may have the latest entries on disk.
+    pub(super) fn resubmit_missing_fencing_history(&mut self, previous_cib: &Document) {
         let ended_at = |(ended_at, _): &(i64, StatusChange)| *ended_at;
         let last = fencing_history(self.replica.cib()).iter().map(ended_at).max().unwrap_or(0);
         let newer =

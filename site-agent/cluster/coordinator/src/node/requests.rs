@@ -2,7 +2,7 @@
 
 use tierce_cib::patch::{apply, diff};
 use tierce_cib::time::Moment;
-use tierce_cib::version::{ChangeScope as Part, Version};
+use tierce_cib::version::{ChangeScope, Version};
 use tierce_cib::xml::Document;
 use tierce_ring::Guarantee;
 use tierce_scheduler::history::StatusChange;
@@ -54,8 +54,8 @@ impl Node {
         predict_consequences(self.replica.cib(), new, &self.node_list(), now)
     }
 
-    /// A patch applies only to the version of this replica, so the checks made here hold for all
-    /// replicas.
+    /// Checks the patch against the local replica, and broadcasts it. The other nodes need not
+    /// repeat the checks, because a patch applies to only one version of the CIB.
     pub(super) fn submit_patch(&mut self, request_id: u64, patchset: String) {
         let live = self.replica.cib();
         let changed =
@@ -102,7 +102,7 @@ impl Node {
             reject_blocking(self.predict_consequences(&push.cib, clock.wall))?;
         }
         let mut new = merge_configuration(live, &push.cib, &self.node_list());
-        version.bumped(Part::Configuration).write_to(&mut new);
+        version.bumped(ChangeScope::Configuration).write_to(&mut new);
         let patch = diff(live, &new).map_err(|e| ChangeError::DiffFailed(e.to_string()))?;
         Ok((epochs, patch.to_xml()))
     }
@@ -119,7 +119,7 @@ impl Node {
         let Some(tag) = local_tag else { return };
         let Some(request_id) = self.pending_requests.remove(&tag) else { return };
         match self.pending_pushes.remove(&tag) {
-            // The status has changed meanwhile, so build the patch again.
+            // The CIB has changed while the patch was in flight, so build the patch again.
             Some(push) if result.is_err() && push.retries_remaining > 0 => {
                 self.submit_push(
                     clock,

@@ -1,5 +1,6 @@
-//! Leased tickets, for which several sites compete. The site holds one for a limited time, and
-//! releases it only when nothing runs under it (invariant `in-time`).
+//! Grants, renews and releases leased tickets, for which several sites compete. A node starts a
+//! ticket's resources only while the lease lasts (invariant `in-time`). A release is confirmed only
+//! when nothing runs under the ticket any more.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +24,8 @@ const TIMED_ATTRIBUTE: &str = "timed";
 const STOP_WINDOW_ATTRIBUTE: &str = "rest";
 /// Set from the request of a release until nothing runs under the ticket.
 const RELEASING_ATTRIBUTE: &str = "releasing";
-/// The last term that was released. A late renewal cannot revive it (R17).
+/// Holds the last term that was released, so that a late renewal cannot grant that term again (rule
+/// R17 of the ticket protocol).
 const RELEASED_TERM_ATTRIBUTE: &str = "released";
 /// Set while the ticket is on standby for a planned release.
 const DRAINING_ATTRIBUTE: &str = "draining";
@@ -36,7 +38,8 @@ fn ticket_change(ticket: &str, attribute: &str, value: Option<String>) -> Status
     }
 }
 
-/// Begins or ends the standby of a planned release.
+/// Returns the changes that put a ticket on standby for a planned release, or that end this
+/// standby.
 fn draining_changes(ticket: &str, draining: bool) -> Vec<StatusChange> {
     let set = |attribute| ticket_change(ticket, attribute, draining.then(|| "true".to_owned()));
     vec![set(DRAINING_ATTRIBUTE), set("standby")]
@@ -150,7 +153,8 @@ impl Node {
         let state = self.ticket_states().find(|t| t.id() == Some(&ticket));
         let term = state.and_then(|t| numeric_attribute(t, "term")).unwrap_or(0);
         if requested_term.is_some_and(|requested_term| requested_term < term) {
-            // Nothing is left of the older term, and the request is not about the newer one.
+            // The requested term has already been superseded, so it counts as released. The current
+            // term must stay granted.
             return self.respond(request_id, Ok(()));
         }
         changes.push(ticket_change(&ticket, RELEASED_TERM_ATTRIBUTE, Some(term.to_string())));
@@ -159,7 +163,8 @@ impl Node {
         self.release_waiters.entry(ticket).or_default().push(request_id);
     }
 
-    /// A request that was in flight during a release must not undo that release (R17).
+    /// Allows the ticket's released term to be held again. A request made before the latest release
+    /// is refused, because it would undo that release (rule R17 of the ticket protocol).
     pub(super) fn reopen_ticket(
         &mut self,
         request_id: u64,
@@ -190,7 +195,7 @@ impl Node {
                 Duration::from_millis(numeric_attribute(state, STOP_WINDOW_ATTRIBUTE)?);
             Some(HeldLease { stop_window, ..lease })
         };
-        self.timed_tickets().filter_map(lookup).collect()
+        self.leased_tickets().filter_map(lookup).collect()
     }
 
     /// Writes changes to the status, and returns the tickets whose resources must stop.
@@ -204,7 +209,8 @@ impl Node {
         if changes.iter().any(|change| matches!(change, StatusChange::TicketAttribute { .. })) {
             self.refresh_granted_tickets();
         }
-        // Revoked tickets are no longer timed, so that an operator can grant them by hand.
+        // Clear the `timed` attribute of revoked tickets, so that an operator can later grant them
+        // by hand, without a lease.
         let revoked = lost.iter().filter(|ticket| !self.granted_tickets.contains_key(*ticket));
         let untimed: Vec<_> =
             revoked.map(|ticket| ticket_change(ticket, TIMED_ATTRIBUTE, None)).collect();
@@ -213,7 +219,7 @@ impl Node {
     }
 
     /// Tickets that are granted without a lease.
-    pub fn untimed_tickets(&self) -> impl Iterator<Item = &str> {
+    pub fn tickets_without_lease(&self) -> impl Iterator<Item = &str> {
         self.granted_tickets
             .iter()
             .filter(|(_, term)| term.is_none())
@@ -233,15 +239,16 @@ impl Node {
         }
     }
 
-    /// Checks the operation's tickets. `None` if one is granted, but this node knows no valid lease
-    /// for it yet.
+    /// Returns whether all the tickets that the operation requires allow it to start. Returns
+    /// `None` if one is granted, but this node knows no valid lease for it yet.
     fn may_start(&self, operation: &Operation, now: Duration) -> Option<bool> {
         let mut allowed = Some(true);
         for ticket in &operation.required_tickets {
             match self.granted_tickets.get(ticket) {
                 None => return Some(false),
                 Some(None) => {}
-                // The plan of the release may not include a command that was still in flight.
+                // The command may have been in flight when the drain was planned. That plan would
+                // not stop what the command starts, so refuse it.
                 Some(_) if self.is_draining(ticket) => return Some(false),
                 Some(Some(term))
                     if self.leases.revoke_at(ticket, *term).is_some_and(|end| now < end) => {}
@@ -251,8 +258,8 @@ impl Node {
         allowed
     }
 
-    /// Defers the operation until `deadline` at most while a lease is unknown. Abandons it after
-    /// that, or if its tickets do not allow it.
+    /// Starts the operation if its tickets allow it, and abandons it if they do not. While a lease
+    /// is still unknown, the operation is deferred, and it is abandoned at `deadline`.
     pub(super) fn start_or_defer_operation(
         &mut self,
         call: u64,
@@ -288,8 +295,8 @@ impl Node {
         self.submit(&Message::CommandResult { call, succeeded: false, changes }, Guarantee::Agreed);
     }
 
-    /// Pulls become more frequent near the end of a lease, so that a last-moment renewal is not
-    /// missed.
+    /// Returns when to query the remaining lease time next. Queries become more frequent near the
+    /// end of a lease, so that a last-moment renewal is not missed.
     pub(super) fn next_pull_at(&self) -> Option<Duration> {
         let due = |(ticket, term)| {
             let Some(last_pull_at) = self.leases.last_pull_at() else { return Duration::ZERO };
@@ -300,7 +307,7 @@ impl Node {
                     (remaining / 3).clamp(MIN_LEASE_PULL_INTERVAL, MAX_LEASE_PULL_INTERVAL)
                 })
         };
-        self.timed_tickets().map(due).min()
+        self.leased_tickets().map(due).min()
     }
 
     /// Revokes expired tickets, sends a pull if one is due, and retries deferred operations.
@@ -309,7 +316,7 @@ impl Node {
             self.leases.revoke_at(ticket, *term).is_some_and(|end| end <= now)
         };
         let expired: Vec<String> =
-            self.timed_tickets().filter(expired).map(|(t, _)| t.to_owned()).collect();
+            self.leased_tickets().filter(expired).map(|(t, _)| t.to_owned()).collect();
         for ticket in expired {
             self.leases.remove(&ticket);
             self.raise_alarm(format!("the lease of {ticket} has expired: stopping its resources"));
@@ -350,7 +357,8 @@ impl Node {
         }
     }
 
-    /// Tickets whose release the previous coordinator has not reported.
+    /// Returns the tickets whose release has begun but not finished. A new coordinator continues
+    /// these releases.
     pub(super) fn releasing_tickets(&self) -> BTreeSet<String> {
         let releasing = self.ticket_states().filter(|t| is_true(t.attr(RELEASING_ATTRIBUTE)));
         releasing.filter_map(|t| t.id().map(str::to_owned)).collect()
@@ -378,7 +386,7 @@ impl Node {
     }
 
     /// Yields the name and term of each ticket that is granted with a lease.
-    pub(super) fn timed_tickets(&self) -> impl Iterator<Item = (&str, u64)> {
+    pub(super) fn leased_tickets(&self) -> impl Iterator<Item = (&str, u64)> {
         self.granted_tickets.iter().filter_map(|(ticket, term)| Some((ticket.as_str(), (*term)?)))
     }
 }

@@ -33,7 +33,8 @@ fn parse_cib(text: &str) -> Option<Document> {
     Document::parse(text.to_owned()).ok()
 }
 
-/// Excludes the section containers, such as `<resources>`.
+/// Returns the elements into which a mistake may be injected: all of the configuration except its
+/// section containers, such as `<resources>`.
 fn editable_elements(doc: &Document) -> Vec<NodeId> {
     let configuration = doc.root().child("configuration").unwrap();
     let sections = ["crm_config", "nodes", "resources", "constraints"];
@@ -59,7 +60,7 @@ fn inject_mistake(random: &mut Random, original: &str) -> Option<(String, Docume
             ("the file of another site".to_owned(), parse_cib(&foreign)?)
         }
         1 => {
-            // The other site has other services on nodes of the same names.
+            // Imitate the file of a site that has the same node names but different resources.
             let foreign = original.replace(r#""r"#, r#""s"#);
             ("the file of a site with the same names".to_owned(), parse_cib(&foreign)?)
         }
@@ -108,7 +109,7 @@ fn inject_mistake(random: &mut Random, original: &str) -> Option<(String, Docume
     verify(&doc).is_ok_and(|report| report.is_valid()).then_some((summary, doc))
 }
 
-fn run_seed(seed: u64) {
+fn run_config_mistakes(seed: u64) {
     let mut random = Random::new(seed);
     let mut site = random_site(&mut random);
     let running = |site: &SimSite| -> Vec<bool> {
@@ -140,7 +141,7 @@ fn run_seed(seed: u64) {
         site.run_until_settled(20_000);
         let lines = &site.log[log_start..];
         assert_eq!(site.responses.get(&(number + 1)), Some(&Ok(())), "{lines:#?}");
-        assert_eq!(site.fencings_since(log_start), [""; 0], "{lines:#?}");
+        assert_eq!(site.fencing_log_lines_since(log_start), [""; 0], "{lines:#?}");
         assert_eq!(running(&site), before, "{lines:#?}");
         number += 2;
     }
@@ -152,7 +153,7 @@ fn site_recovers_after_random_config_mistakes_are_corrected() {
     let range = std::env::var("TIERCE_MISTAKES").unwrap_or_else(|_| "1..200".to_owned());
     let (from, to) = range.split_once("..").expect("TIERCE_MISTAKES is A..B");
     for seed in from.parse::<u64>().unwrap()..to.parse().unwrap() {
-        if let Err(panic) = std::panic::catch_unwind(|| run_seed(seed)) {
+        if let Err(panic) = std::panic::catch_unwind(|| run_config_mistakes(seed)) {
             eprintln!(
                 "to reproduce: TIERCE_MISTAKES={seed}..{} cargo test -p tierce-coordinator",
                 seed + 1

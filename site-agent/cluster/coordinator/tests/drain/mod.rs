@@ -1,4 +1,5 @@
-//! A planned release keeps the lease until the ticket's resources have stopped.
+//! Tests of draining, the planned release in which the site keeps a ticket's lease until its
+//! resources have stopped.
 
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ fn slow_drain_fences_node_only_if_lease_expires() {
         hold_ticket(&mut site, 0, 3);
         renew_lease_for(&mut site, 1_000);
         site.extra_action_delay_ms = 5 * LEASE_MS;
-        // The agent repeats a request that has timed out.
+        // Request the drain twice, as the agent does when its first request times out.
         for _ in 0..2 {
             request_drain(&mut site, 0);
             renew_lease_for(&mut site, LEASE_MS);
@@ -52,7 +53,7 @@ fn slow_drain_fences_node_only_if_lease_expires() {
             "{:#?}",
             site.log
         );
-        assert_eq!(site.fencings_since(0).is_empty(), is_renewed, "{:#?}", site.log);
+        assert_eq!(site.fencing_log_lines_since(0).is_empty(), is_renewed, "{:#?}", site.log);
 
         hold_ticket(&mut site, 0, 4);
         site.run_for(1_000);

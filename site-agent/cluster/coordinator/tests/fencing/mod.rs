@@ -1,4 +1,4 @@
-//! Safeguards against needless or harmful fencing, which apply to every configuration.
+//! Tests that the coordinator avoids needless or harmful fencing, whatever the configuration says.
 
 use tierce_cib::xml::Document;
 use tierce_coordinator::{Input, limits::BOOT_GRACE_PERIOD};
@@ -45,10 +45,10 @@ fn wrong_node_list_in_cib_causes_no_fencing_or_moves() {
         let original = original.split_once("<status").unwrap().0.to_owned();
         let corrected = patch_editing_config(&site.cib_text(0), |_| original.clone());
         site.send_input(0, Input::Patch { request_id: 2, patchset: corrected });
-        // Long enough for any action sent to a nonexistent node to time out.
+        // Wait long enough for any action sent to a nonexistent node to time out.
         (0..6).for_each(|_| site.skip_time(10_000));
         assert_eq!(
-            site.fencings_since(log_start),
+            site.fencing_log_lines_since(log_start),
             NO_FENCINGS,
             "{to}: {:#?}",
             &site.log[log_start..]
@@ -73,8 +73,13 @@ fn late_booting_node_is_fenced_only_after_grace_period() {
         (0..2).for_each(|n| site.power_on(n));
         site.run_for(2_000);
         site.skip_time(1_000 * (seconds / 2 - 2));
-        assert_eq!(site.fencings_since(log_start), NO_FENCINGS, "{:#?}", &site.log[log_start..]);
-        let reasons = [site.deferred_fencing_reasons(0), site.deferred_fencing_reasons(1)]
+        assert_eq!(
+            site.fencing_log_lines_since(log_start),
+            NO_FENCINGS,
+            "{:#?}",
+            &site.log[log_start..]
+        );
+        let reasons = [site.withheld_fencing_reasons(0), site.withheld_fencing_reasons(1)]
             .map(|all| all.join(" "));
         assert!(
             reasons[0].starts_with("n3 was not seen") && reasons[0] == reasons[1],
@@ -83,12 +88,17 @@ fn late_booting_node_is_fenced_only_after_grace_period() {
         if boot_delay > seconds {
             site.skip_time(1_000 * (boot_delay - seconds / 2));
             site.run_until_settled(20_000);
-            assert_eq!(site.fencings_since(log_start).len(), 1, "{:#?}", &site.log[log_start..]);
+            assert_eq!(
+                site.fencing_log_lines_since(log_start).len(),
+                1,
+                "{:#?}",
+                &site.log[log_start..]
+            );
         } else {
             site.power_on(2);
             site.run_until_settled(20_000);
             assert_eq!(
-                site.fencings_since(log_start),
+                site.fencing_log_lines_since(log_start),
                 NO_FENCINGS,
                 "{:#?}",
                 &site.log[log_start..]
@@ -96,7 +106,7 @@ fn late_booting_node_is_fenced_only_after_grace_period() {
         }
         let placements = (1..=3).map(|n| site.resource_host(&format!("r{n}")));
         assert!(placements.into_iter().all(|host| host.is_some()), "{:#?}", &site.log[log_start..]);
-        assert_eq!(site.deferred_fencing_reasons(0), [""; 0]);
+        assert_eq!(site.withheld_fencing_reasons(0), [""; 0]);
     }
 }
 
@@ -108,12 +118,17 @@ fn fencing_requests_for_a_majority_are_not_executed() {
     let changes = ["n1", "n2", "n3"].map(|node| terminate_attribute(node, Some("true"))).to_vec();
     site.send_input(1, Input::UpdateStatus { request_id: 1, changes });
     site.run_for(500);
-    assert_eq!(site.fencings_since(log_start), NO_FENCINGS, "{:#?}", &site.log[log_start..]);
+    assert_eq!(
+        site.fencing_log_lines_since(log_start),
+        NO_FENCINGS,
+        "{:#?}",
+        &site.log[log_start..]
+    );
     assert!(site.alarms.join(" ").contains("would have no quorum"), "{:?}", site.alarms);
     let target = (site.coordinator().unwrap() + 1) % 3;
     site.send_input(1, Input::RequestFencing { request_id: 2, node: format!("n{}", target + 1) });
     site.run_for(1_000);
-    let [fenced] = site.fencings_since(log_start)[..] else {
+    let [fenced] = site.fencing_log_lines_since(log_start)[..] else {
         panic!("{:#?}", &site.log[log_start..])
     };
     let expected = format!("fences n{}, because: fencing was requested", target + 1);
@@ -136,7 +151,7 @@ fn ticket_loss_stops_resource_if_fencing_would_lose_quorum() {
     let log_start = site.log.len();
     site.send_input(host, ticket_granted_input("false"));
     site.run_for(1_000);
-    assert_eq!(site.fencings_since(log_start), NO_FENCINGS, "{:#?}", site.log);
+    assert_eq!(site.fencing_log_lines_since(log_start), NO_FENCINGS, "{:#?}", site.log);
     assert_eq!(site.resource_host("r1"), None, "{:#?}", &site.log[log_start..]);
     site.run_until_settled(20_000);
 }
@@ -162,7 +177,7 @@ fn site_starts_with_cib_that_lists_foreign_nodes() {
     let mut site = SimSite::with_cib(3, &foreign);
     site.run_until_settled(20_000);
     (0..4).for_each(|_| site.skip_time(60_000));
-    assert_eq!(site.fencings_since(0), NO_FENCINGS, "{:#?}", site.log);
+    assert_eq!(site.fencing_log_lines_since(0), NO_FENCINGS, "{:#?}", site.log);
     assert!((1..=3).all(|n| site.resource_host(&format!("r{n}")).is_some()), "{:#?}", site.log);
     let (node, name) = ("x9".to_owned(), "load".to_owned());
     let unknown = StatusChange::TransientAttribute { node, name, value: Some("1".to_owned()) };

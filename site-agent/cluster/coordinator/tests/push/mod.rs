@@ -1,9 +1,9 @@
-//! The checks that compare a pushed configuration with the running site before accepting it.
+//! Tests the checks that compare a pushed configuration with the running site.
 
 use std::time::Duration;
 
 use tierce_cib::xml::Document;
-use tierce_coordinator::{Consequence, Input, NodeList, compare};
+use tierce_coordinator::{Consequence, Input, NodeList, predict_consequences};
 
 use super::sim::{SimSite, cib_xml, patch_editing_config, wall_time_after};
 
@@ -33,7 +33,7 @@ fn edited_config(text: &str, edit: impl FnOnce(String) -> String) -> Document {
 }
 
 #[test]
-fn compare_reports_consequence_of_each_mistake() {
+fn each_config_mistake_has_its_predicted_consequence() {
     let site = running_site();
     let text = site.cib_text(0);
     let node_list: NodeList = (1..=3).map(|n| (n, format!("n{n}"))).collect();

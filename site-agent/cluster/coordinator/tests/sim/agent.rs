@@ -33,8 +33,8 @@ impl SimSite {
         (agent.is_active, agent.known_writes) = (true, known_writes);
     }
 
-    /// Renews the agent's lent lease. An active agent then writes one record; every 20th write is a
-    /// checkpoint.
+    /// Renews the quorum lease that the node lends to its agent. An active agent then writes one
+    /// journal record; every 20th write is a checkpoint.
     pub(super) fn tick_agent(&mut self, i: usize) {
         let now = Time::from_nanos(self.now);
         let m = &mut self.machines[i];

@@ -79,14 +79,14 @@ struct Machine {
 
 pub struct SimSite {
     pub now: u64,
-    /// How far the coordinators' clocks are ahead of the rings' clocks; see `skip_time`.
+    /// How far the clocks of the `Node`s are ahead of those of the `Ring`s; see `skip_time`.
     node_clock_offset: u64,
     machines: Vec<Machine>,
     event_queue: BTreeMap<(u64, u64), (usize, u32, Event)>,
     last_event_id: u64,
     cut_links: BTreeSet<(usize, usize)>,
     pub responses: BTreeMap<u64, Result<(), tierce_coordinator::ChangeError>>,
-    pub notifications: Vec<(u64, ControllerEvent)>,
+    pub controller_events: Vec<(u64, ControllerEvent)>,
     pub log: Vec<String>,
     pub alarms: Vec<String>,
     recent_deliveries: Vec<ring::Delivery>,
@@ -145,7 +145,7 @@ impl SimSite {
             running_resources: BTreeSet::new(),
             next_tick_at: 0,
         };
-        let mut world = Self {
+        let mut site = Self {
             now: MS,
             node_clock_offset: 0,
             machines: (0..nodes).map(machine).collect(),
@@ -153,7 +153,7 @@ impl SimSite {
             last_event_id: 0,
             cut_links: BTreeSet::new(),
             responses: BTreeMap::new(),
-            notifications: Vec::new(),
+            controller_events: Vec::new(),
             log: Vec::new(),
             alarms: Vec::new(),
             recent_deliveries: Vec::new(),
@@ -164,8 +164,8 @@ impl SimSite {
             extra_action_delay_ms: 0,
             last_write_id: 0,
         };
-        (0..nodes).for_each(|i| world.power_on(i));
-        world
+        (0..nodes).for_each(|i| site.power_on(i));
+        site
     }
 
     fn schedule(&mut self, delay: u64, machine: usize, event: Event) {
@@ -279,8 +279,9 @@ impl SimSite {
         self.drain_effects(i);
     }
 
-    /// Advances only the coordinators' clocks by `ms`, and then runs for 500 ms. Simulating minutes
-    /// of token rotation would be too slow.
+    /// Advances the clocks of the `Node`s, but not of the `Ring`s, by `ms`, and then runs for 500
+    /// ms. This triggers long timeouts without simulating minutes of token rotation, which would be
+    /// too slow.
     pub fn skip_time(&mut self, ms: u64) {
         self.node_clock_offset += ms * MS;
         for i in 0..self.machines.len() {
@@ -407,12 +408,12 @@ impl SimSite {
     }
 
     fn finish_action(&mut self, i: usize, call_id: u64) {
-        let Some(order) = self.machines[i].pending_actions.remove(&call_id) else { return };
+        let Some(command) = self.machines[i].pending_actions.remove(&call_id) else { return };
         let clock = self.clock();
         let m = &mut self.machines[i];
-        let NodeCommand::Operation(operation) = order else {
+        let NodeCommand::Operation(operation) = command else {
             m.node.step(clock, Input::CommandFinished { call: call_id, succeeded: true });
-            if matches!(order, NodeCommand::Leave) {
+            if matches!(command, NodeCommand::Leave) {
                 m.node.step(clock, Input::Leave);
             }
             return;
@@ -431,7 +432,7 @@ impl SimSite {
             _ => 7,
         };
         self.log.push(format!("{} ms: {task} {rsc} on {} = {rc}", self.now / MS, node_name(i)));
-        let ending = OperationResult {
+        let result = OperationResult {
             rc,
             execution_status: None,
             exit_reason: String::new(),
@@ -440,9 +441,7 @@ impl SimSite {
             extra_attributes: Vec::new(),
             exempt_from_fail_count: false,
         };
-        self.machines[i]
-            .node
-            .step(clock, Input::OperationFinished { call: call_id, result: ending });
+        self.machines[i].node.step(clock, Input::OperationFinished { call: call_id, result });
     }
 
     /// Executes the effects of the machine's ring and node, and schedules their next tick.
@@ -454,7 +453,7 @@ impl SimSite {
                 match effect {
                     ring::Effect::Send { to, bytes } => self.send_packet(i, &to, &bytes),
                     ring::Effect::Persist { seq } => {
-                        self.schedule(2 * MS, i, Event::Persisted { seq })
+                        self.schedule(2 * MS, i, Event::Persisted { seq });
                     }
                     ring::Effect::Deliver(next) => {
                         if next.local_tag.is_none() {
@@ -489,10 +488,10 @@ impl SimSite {
                         self.machines[i].ring.step(now, submit);
                     }
                     Effect::SetCard(card) => {
-                        self.machines[i].ring.step(now, ring::Input::SetAppState(card))
+                        self.machines[i].ring.step(now, ring::Input::SetAppState(card));
                     }
-                    Effect::Execute { call: call_id, command: order } => {
-                        self.machines[i].pending_actions.insert(call_id, order);
+                    Effect::Execute { call: call_id, command } => {
+                        self.machines[i].pending_actions.insert(call_id, command);
                         self.schedule(
                             ACTION_DURATION + self.extra_action_delay_ms * MS,
                             i,
@@ -523,10 +522,10 @@ impl SimSite {
                         self.responses.insert(number, result);
                     }
                     Effect::ControllerEvent(report) => {
-                        self.notifications.push((self.now / MS, report))
+                        self.controller_events.push((self.now / MS, report));
                     }
                     Effect::Alarm(message) => {
-                        self.alarms.push(format!("{}: {message}", node_name(i)))
+                        self.alarms.push(format!("{}: {message}", node_name(i)));
                     }
                     Effect::ActivateAgent(journal) => self.activate_agent(i, &journal),
                     Effect::StopAgent(reason) => {
@@ -546,7 +545,7 @@ impl SimSite {
                         disk.records.extend(write.records);
                     }
                     Effect::JournalReplicated { write_id: write, .. } => {
-                        drop(self.durable_writes.insert(write))
+                        self.durable_writes.insert(write);
                     }
                 }
             } else {
@@ -664,12 +663,12 @@ impl SimSite {
         self.machines[i].node.cib().to_xml()
     }
 
-    pub fn deferred_fencing_reasons(&self, i: usize) -> Vec<String> {
+    pub fn withheld_fencing_reasons(&self, i: usize) -> Vec<String> {
         self.machines[i].node.withheld_fencings().iter().map(ToString::to_string).collect()
     }
 
     /// Returns the log lines about fencing, starting at line index `since`.
-    pub fn fencings_since(&self, since: usize) -> Vec<&str> {
+    pub fn fencing_log_lines_since(&self, since: usize) -> Vec<&str> {
         let fences = |line: &&String| line.contains(" fences ");
         self.log[since..].iter().filter(fences).map(String::as_str).collect()
     }

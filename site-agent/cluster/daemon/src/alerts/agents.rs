@@ -15,7 +15,7 @@ use super::event::{AlertEvent, EventKind};
 
 const RECIPIENT_ENV_VARS: [&str; 3] =
     ["CRM_alert_recipient", "CRM_notify_recipient", "TIERCE_ALERT_RECIPIENT"];
-const SELECTORS: [(&str, EventKind); 4] = [
+const EVENT_KIND_BY_SELECT_TAG: [(&str, EventKind); 4] = [
     ("select_nodes", EventKind::Node),
     ("select_fencing", EventKind::Fencing),
     ("select_resources", EventKind::Resource),
@@ -28,7 +28,7 @@ pub(super) struct AlertAgent {
     pub(super) selected_kinds: Vec<EventKind>,
     /// An empty list selects all attributes.
     selected_attributes: Vec<String>,
-    /// In `strftime` syntax.
+    /// The format of `CRM_alert_timestamp`, in `strftime` syntax.
     pub(super) timestamp_format: String,
 }
 
@@ -108,7 +108,8 @@ fn parse_alert_agent<'a>(
             .map(|(n, value)| (n.into(), value.into()))
             .collect(),
         timeout,
-        // Agents that were written for Pacemaker do not expect an event twice.
+        // A failed delivery is not retried, because alert agents written for Pacemaker do not
+        // expect an event twice.
         max_attempts: 1,
         run_as: RunAs::Unprivileged,
     };
@@ -118,7 +119,7 @@ fn parse_alert_agent<'a>(
     };
     let attribute_names =
         select.into_iter().flat_map(Element::descendants).filter_map(|e| e.attr("name"));
-    let kinds = SELECTORS.into_iter().filter_map(selected).collect();
+    let kinds = EVENT_KIND_BY_SELECT_TAG.into_iter().filter_map(selected).collect();
     Ok(Some(AlertAgent {
         hook,
         selected_kinds: kinds,

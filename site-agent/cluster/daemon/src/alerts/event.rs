@@ -78,27 +78,27 @@ impl AlertEvent {
         Self::new(EventKind::Attribute, node, "set", &text, &extra_fields)
     }
 
-    pub(super) fn for_operation(operation: &Operation, ending: &OperationResult) -> Self {
+    pub(super) fn for_operation(operation: &Operation, result: &OperationResult) -> Self {
         let record = &operation.record;
-        let (status, desc) = match ending.execution_status {
-            _ if ending.exempt_from_fail_count => ("1", "Cancelled"),
+        let (status, desc) = match result.execution_status {
+            _ if result.exempt_from_fail_count => ("1", "Cancelled"),
             Some(OpStatus::TimedOut) => ("2", "Timed Out"),
             Some(OpStatus::Failed) => ("4", "Error"),
             Some(OpStatus::NotInstalled) => ("7", "Not installed"),
-            Some(OpStatus::Pending | OpStatus::Done) | None => ("0", describe_ocf_code(ending.rc)),
+            Some(OpStatus::Pending | OpStatus::Done) | None => ("0", describe_ocf_code(result.rc)),
         };
         let task = if operation.reload { "reload" } else { record.task.as_str() };
         let extra_fields = [
             ("task", task),
             ("rsc", &record.rsc),
             ("interval", &record.interval_ms.to_string()),
-            ("rc", &ending.rc.to_string()),
+            ("rc", &result.rc.to_string()),
             ("target_rc", &record.target_rc.to_string()),
-            ("exec_time", &ending.duration_ms.to_string()),
+            ("exec_time", &result.duration_ms.to_string()),
             ("status", status),
             ("desc", desc),
         ];
-        let change = if ending.rc == record.target_rc { "done" } else { "failed" };
+        let change = if result.rc == record.target_rc { "done" } else { "failed" };
         let text = format!("{task} of {} on {}: {desc}", record.rsc, record.node);
         Self::new(EventKind::Resource, &record.node, change, &text, &extra_fields)
     }

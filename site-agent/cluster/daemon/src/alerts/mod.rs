@@ -30,11 +30,12 @@ pub(crate) struct AlertDispatcher {
     node_id: u32,
     agents: Vec<AlertAgent>,
     rejected_agents: Vec<RejectedAgent>,
-    sequence: u64,
-    /// Keyed by call id.
+    last_alert_sequence: u64,
+    /// The operations that have no result yet, keyed by call id.
     pending_operations: BTreeMap<u64, Arc<Operation>>,
     members: BTreeSet<u32>,
-    /// While this is `None`, the next CIB sets the baseline and triggers no alerts.
+    /// The fencing history in the previous CIB. While this is `None`, the next CIB only fills it in
+    /// and triggers no alerts.
     known_fencings: Option<Vec<FencingView>>,
     known_attributes: Option<BTreeMap<String, String>>,
 }
@@ -60,8 +61,9 @@ impl AlertDispatcher {
         }
     }
 
-    /// Called when this node adopts the CIB of other nodes, which have already reported its
-    /// contents.
+    /// Forgets the known fencings and attributes, so that the next CIB triggers no alerts. Called
+    /// when this node adopts the CIB of other nodes, because they have already sent the alerts for
+    /// it.
     pub(crate) fn reset_baseline(&mut self) {
         (self.known_fencings, self.known_attributes) = (None, None);
     }
@@ -79,8 +81,9 @@ impl AlertDispatcher {
         self.members = members;
     }
 
-    /// Reports changes of this node's transient attributes. Tierce's own are left out, because a
-    /// failing agent sets one.
+    /// Sends an alert for each changed transient attribute of this node. Tierce's internal
+    /// attributes are skipped: the failure of an alert agent sets one of them, which would trigger
+    /// that agent again.
     pub(crate) fn report_attribute_changes(&mut self, cib: &Document) {
         if !self.agents.iter().any(|agent| agent.selected_kinds.contains(&EventKind::Attribute)) {
             return self.known_attributes = None;
@@ -108,10 +111,11 @@ impl AlertDispatcher {
         self.pending_operations.insert(call_id, operation.clone());
     }
 
-    /// `ending` is `None` if the operation never started; no alert is sent then.
-    pub(crate) fn finish_operation(&mut self, call_id: u64, ending: Option<&OperationResult>) {
-        if let Some((operation, ending)) = self.pending_operations.remove(&call_id).zip(ending) {
-            self.report_operation_result(&operation, ending);
+    /// Sends the alert for a tracked operation. `result` is `None` if the operation never started;
+    /// no alert is sent then.
+    pub(crate) fn finish_operation(&mut self, call_id: u64, result: Option<&OperationResult>) {
+        if let Some((operation, result)) = self.pending_operations.remove(&call_id).zip(result) {
+            self.report_operation_result(&operation, result);
         }
     }
 
@@ -119,15 +123,16 @@ impl AlertDispatcher {
     pub(crate) fn report_operation_result(
         &mut self,
         operation: &Operation,
-        ending: &OperationResult,
+        result: &OperationResult,
     ) {
         let record = &operation.record;
-        if record.task != Task::Monitor || record.interval_ms > 0 || ending.rc != record.target_rc {
-            self.send_to_subscribers(&AlertEvent::for_operation(operation, ending));
+        if record.task != Task::Monitor || record.interval_ms > 0 || result.rc != record.target_rc {
+            self.send_to_subscribers(&AlertEvent::for_operation(operation, result));
         }
     }
 
-    /// Sends every agent a harmless event, regardless of its filter: this node is a member.
+    /// Sends the harmless event "this node is a member" to every alert agent, regardless of its
+    /// filter.
     pub(crate) fn send_test_event(&mut self) {
         self.send_to_matching(
             &AlertEvent::for_membership(&self.node_name, self.node_id, true),
@@ -145,7 +150,8 @@ impl AlertDispatcher {
         self.hooks.statuses().into_iter().chain(rejected).collect()
     }
 
-    /// The node attributes that report failing agents.
+    /// Returns the name and value of one node attribute for each failing alert agent. The value is
+    /// the agent's last failure.
     pub(crate) fn fault_attributes(&self) -> impl Iterator<Item = (String, String)> {
         let views = self.hook_views().into_iter();
         views.filter_map(|view| {
@@ -159,10 +165,10 @@ impl AlertDispatcher {
 
     fn send_to_matching(&mut self, event: &AlertEvent, filter: impl Fn(&AlertAgent) -> bool) {
         for agent in self.agents.iter().filter(|agent| filter(agent)) {
-            self.sequence += 1;
+            self.last_alert_sequence += 1;
             let variables = event.to_env_vars(
                 &self.node_name,
-                self.sequence,
+                self.last_alert_sequence,
                 &Zoned::now(),
                 &agent.timestamp_format,
             );

@@ -25,9 +25,11 @@ pub enum CibEdit<'a> {
     EnableResource(&'a str),
     /// `true` starts maintenance, and `false` ends it.
     SetMaintenance(MaintenanceScope<'a>, bool),
-    /// Resource and node. `None` removes the preference.
+    /// Makes the resource (first field) prefer the node (second field). `None` removes the
+    /// preference.
     PreferNode(&'a str, Option<&'a str>),
-    /// Resource and ticket. `None` declares that the resource needs no ticket.
+    /// Makes the resource (first field) depend on the ticket (second field). `None` declares that
+    /// the resource needs no ticket.
     SetTicket(&'a str, Option<&'a str>),
     /// Removes a node that is down, with its constraints and its own fence devices.
     RemoveNode(&'a str),
@@ -108,7 +110,8 @@ fn apply_edit(doc: &mut Document, edit: CibEdit<'_>) -> Result<(), CommandError>
                 return Err(CommandError::Forbidden(reason));
             }
             let rsc = rsc.id().unwrap_or(id).to_owned();
-            // Pacemaker's tools use the same id.
+            // `crm_resource --move` gives its constraint this id too, so either tool can replace or
+            // remove the other's constraint.
             let id = format!("cli-prefer-{rsc}");
             remove_matching(doc, |e| e.id() == Some(&id));
             if let Some(target) = target {
@@ -118,7 +121,7 @@ fn apply_edit(doc: &mut Document, edit: CibEdit<'_>) -> Result<(), CommandError>
             }
         }
         CibEdit::SetTicket(id, None) => {
-            meta_attributes(find_resource(doc, id)?).set(doc, TICKET_META_ATTRIBUTE, "none")
+            meta_attributes(find_resource(doc, id)?).set(doc, TICKET_META_ATTRIBUTE, "none");
         }
         CibEdit::SetTicket(id, Some(ticket)) => {
             let rsc = top_level_resource(doc, id)?;

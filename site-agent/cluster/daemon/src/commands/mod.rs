@@ -32,7 +32,7 @@ use clap::Parser;
 use jiff::Timestamp;
 use tierce_cib::patch::diff;
 use tierce_cib::time::Moment;
-use tierce_cib::version::{ChangeScope as Part, Version};
+use tierce_cib::version::{ChangeScope, Version};
 use tierce_cib::xml::Document;
 use tierce_remedy::{Diagnose, Diagnosis};
 use tierce_scheduler::history::StatusChange;
@@ -241,7 +241,7 @@ fn run_with_retry(
             Err(e) => return Err(failed(e)),
         }
         if parse_cib(call_node(socket, GetCib).map_err(failed)?)?.to_xml() == context.cib.to_xml() {
-            break; // No concurrent change caused the refusal.
+            break; // The CIB is unchanged, so a retry would be refused too.
         }
     }
     Err(CommandError::Failed(last_refusal))
@@ -255,7 +255,7 @@ fn parse_cib(text: String) -> Result<Document, CommandError> {
 fn build_patchset(old: &Document, mut new: Document) -> Result<String, CommandError> {
     let version =
         Version::from_element(old.root()).map_err(|e| CommandError::failed(e.to_string()))?;
-    version.bumped(Part::Configuration).write_to(&mut new);
+    version.bumped(ChangeScope::Configuration).write_to(&mut new);
     Ok(diff(old, &new).map_err(|e| CommandError::failed(e.to_string()))?.to_xml())
 }
 

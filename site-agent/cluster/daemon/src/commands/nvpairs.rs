@@ -2,13 +2,15 @@
 
 use tierce_cib::xml::{Document, Element, NodeId};
 
-/// Addresses all sets of one kind below a CIB element, which may have several.
+/// Selects the `nvpair` sets with one XML tag below a CIB element. An element can have several such
+/// sets, which are read as one list.
 #[derive(Clone, Debug)]
 pub(crate) struct NvPairSets {
     pub(crate) parent: NodeId,
     /// The XML tag of the sets, such as `meta_attributes`.
     pub(crate) set_tag: &'static str,
-    /// New pairs go into this set, which is created on demand.
+    /// New pairs go into the set with this id, unless `set_id_filter` names another. The set is
+    /// created on demand.
     pub(crate) default_set_id: String,
     /// Restricts reads and writes to the set with this id.
     pub(crate) set_id_filter: Option<String>,

@@ -217,8 +217,9 @@ fn plan_cleanup(
     Ok(CommandOutput { stdout: join_lines(cleaned), ..CommandOutput::from_status_changes(changes) })
 }
 
-/// Keeps the history of a resource under a ticket where no probe would restore it, as with
-/// `resource-discovery="never"`. A release would otherwise take that resource for stopped.
+/// Removes from `changes` the history deletions of ticket-dependent resources that would not be
+/// probed again, as with `resource-discovery="never"`. Without a history such a resource looks
+/// stopped, so its ticket could be released while it still runs.
 fn keep_unprobed_history(
     context: &CommandContext,
     changes: &mut Vec<StatusChange>,
@@ -230,11 +231,11 @@ fn keep_unprobed_history(
         _ => None,
     });
     let probes: Vec<_> = probes.filter(|r| r.task == Task::Monitor && r.interval_ms == 0).collect();
-    let ties = ticket_dependencies(&context.cib);
+    let dependencies = ticket_dependencies(&context.cib);
     changes.retain(|change| {
         let StatusChange::DeleteHistory { node, rsc, .. } = change else { return true };
-        let tied = rsc.split(':').next().and_then(|id| ties.get(id));
-        tied.is_none_or(|tied| tied.tickets.is_empty())
+        let dependency = rsc.split(':').next().and_then(|id| dependencies.get(id));
+        dependency.is_none_or(|dependency| dependency.tickets.is_empty())
             || probes.iter().any(|probe| probe.node == *node && probe.rsc == *rsc)
     });
     Ok(())

@@ -2,7 +2,7 @@
 //! output, exit code and CIB.
 #![allow(clippy::unwrap_used)]
 
-use std::process::Command as Program;
+use std::process::Command;
 
 use tierce_cib::xml::Element;
 use tierce_scheduler::history;
@@ -42,7 +42,8 @@ fn sample_cib(node: &str) -> String {
     )
 }
 
-/// Ignores whitespace, attribute order, `last-granted` and the attributes of `<cib>`.
+/// Appends one line to `out` for `element` and for each descendant, for comparing CIBs. The lines
+/// do not depend on whitespace, attribute order, `last-granted` or the attributes of `<cib>`.
 fn append_normalized(element: Element<'_>, depth: usize, out: &mut Vec<String>) {
     let mut attributes: Vec<(&str, &str)> = element.attrs().collect();
     attributes.retain(|(name, _)| element.name() != "cib" && *name != "last-granted");
@@ -59,24 +60,24 @@ fn normalize_cib(doc: &Document) -> String {
     found.join("\n")
 }
 
-struct DifferentialFixture {
+struct PacemakerComparisonFixture {
     node: String,
     dir: tempfile::TempDir,
 }
 
 #[derive(Debug)]
-struct RunResult {
+struct CommandRunResult {
     stdout: String,
     exit_code: u8,
     normalized_cib: String,
 }
 
-impl DifferentialFixture {
-    fn run_tierce(&self, argv: &[&str]) -> RunResult {
+impl PacemakerComparisonFixture {
+    fn run_tierce(&self, argv: &[&str]) -> CommandRunResult {
         self.run_tierce_on_cib(sample_cib(&self.node), argv)
     }
 
-    fn run_tierce_on_cib(&self, cib: String, argv: &[&str]) -> RunResult {
+    fn run_tierce_on_cib(&self, cib: String, argv: &[&str]) -> CommandRunResult {
         let (node, members) = (self.node.clone(), vec![self.node.clone()]);
         let mut context = CommandContext {
             cib: Document::parse(cib).unwrap(),
@@ -105,18 +106,22 @@ impl DifferentialFixture {
                 }
                 Err(error) => (String::new(), error.exit_code()),
             };
-        RunResult { stdout: out, exit_code: code, normalized_cib: normalize_cib(&context.cib) }
+        CommandRunResult {
+            stdout: out,
+            exit_code: code,
+            normalized_cib: normalize_cib(&context.cib),
+        }
     }
 
-    fn run_pacemaker(&self, argv: &[&str]) -> RunResult {
+    fn run_pacemaker(&self, argv: &[&str]) -> CommandRunResult {
         let file = self.dir.path().join("cib.xml");
         std::fs::write(&file, sample_cib(&self.node)).unwrap();
-        let mut program = Program::new(argv[0]);
+        let mut program = Command::new(argv[0]);
         program.args(&argv[1..]).env("CIB_file", &file).env("OCF_RESOURCE_INSTANCE", "db");
         let output = program.output().unwrap();
         let doc = Document::parse(std::fs::read_to_string(&file).unwrap()).unwrap();
         let code = u8::try_from(output.status.code().unwrap()).unwrap();
-        RunResult {
+        CommandRunResult {
             stdout: String::from_utf8(output.stdout).unwrap(),
             exit_code: code,
             normalized_cib: normalize_cib(&doc),
@@ -130,7 +135,8 @@ fn output_exit_code_and_cib_match_pacemaker() {
         return;
     }
     let node = nix::unistd::gethostname().unwrap().into_string().unwrap();
-    let fixture = DifferentialFixture { node: node.clone(), dir: tempfile::tempdir().unwrap() };
+    let fixture =
+        PacemakerComparisonFixture { node: node.clone(), dir: tempfile::tempdir().unwrap() };
     let lines = [
         "crm_attribute -n cluster-delay -G",
         "crm_attribute -t crm_config -n cluster-delay -G -q",
@@ -184,10 +190,11 @@ fn output_exit_code_and_cib_match_pacemaker() {
         let line = line.replace("NODE", &node);
         let args: Vec<&str> = line.split(' ').collect();
         let (ours, theirs) = (fixture.run_tierce(&args), fixture.run_pacemaker(&args));
-        // Whitespace between elements depends on the input file.
+        // Whitespace is ignored, because the indentation of printed XML depends on the input file.
         let normalize =
             |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ").replace("> <", "><");
-        // Only the output of queries is compared. That of changes and errors is meant for humans.
+        // Standard output must match only for successful queries, which resource agents parse.
+        // Messages about changes and errors are meant for people, and may differ.
         let is_query = theirs.exit_code == 0 && theirs.normalized_cib == before;
         if is_query && normalize(&ours.stdout) != normalize(&theirs.stdout)
             || ours.exit_code != theirs.exit_code
@@ -210,7 +217,8 @@ fn increments_expand_and_other_values_pass_through() {
 
 #[test]
 fn crm_ticket_refuses_to_change_ledger_owned_attributes() {
-    let fixture = DifferentialFixture { node: "n1".to_owned(), dir: tempfile::tempdir().unwrap() };
+    let fixture =
+        PacemakerComparisonFixture { node: "n1".to_owned(), dir: tempfile::tempdir().unwrap() };
     let before = normalize_cib(&Document::parse(sample_cib("n1")).unwrap());
     for change in ["-g", "-r", "-S granted -v 1", "-D timed", "-S term -v 8", "-S id -v other"] {
         let line = format!("crm_ticket -t T --force {change}");
@@ -221,7 +229,8 @@ fn crm_ticket_refuses_to_change_ledger_owned_attributes() {
 
 #[test]
 fn refresh_deletes_ticket_resource_history_only_if_probe_follows() {
-    let fixture = DifferentialFixture { node: "n1".to_owned(), dir: tempfile::tempdir().unwrap() };
+    let fixture =
+        PacemakerComparisonFixture { node: "n1".to_owned(), dir: tempfile::tempdir().unwrap() };
     for (discovery, kept) in [("always", false), ("never", true)] {
         let location = format!(
             "<constraints><rsc_location id='l' rsc='w' node='n1' score='1'

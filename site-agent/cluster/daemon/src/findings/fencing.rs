@@ -9,7 +9,8 @@ use tierce_remedy::{Remedy, Tierce, remedy};
 
 use super::{
     ClusterManager, DEVICE_FAULT_PREFIX, DUMP_FAULT_ATTR, FENCE_TEST_FAILED_ATTR, FindingCollector,
-    NodeReport, SBD_FAULT_ATTR, node_reports, section_elements, transient_attributes,
+    NodeAttributeReport, SBD_FAULT_ATTR, node_attribute_reports, section_elements,
+    transient_attributes,
 };
 use crate::devices::{self, CibFencing};
 
@@ -39,7 +40,8 @@ impl FindingCollector<'_> {
         let plans = tierce_fencing::plan_fencings(devices, levels, &self.nodes);
         errors.extend(plans.as_ref().err().map(ToString::to_string));
         let is_native = self.manager == ClusterManager::Tierce;
-        // Pacemaker supports fencing methods that this code cannot evaluate.
+        // Pacemaker has fencing methods that this code cannot evaluate, such as its watchdog
+        // fencing. If one may be in use, the remaining checks would raise false alarms.
         if !is_native && (!errors.is_empty() || self.is_option_enabled("have-watchdog")) {
             return;
         }
@@ -48,8 +50,10 @@ impl FindingCollector<'_> {
             self.findings.push(Finding::site_fault(message, Tierce::FenceTest));
         }
         let plans = self.nodes.iter().zip(plans.unwrap_or_default());
-        let uncovered = plans
-            .filter(|(_, plan)| if is_native { !plan.can_prove } else { plan.levels.is_empty() });
+        let uncovered =
+            plans.filter(
+                |(_, plan)| if is_native { !plan.can_prove_off } else { plan.levels.is_empty() },
+            );
         let (uncovered, has_device): (Vec<&str>, Vec<bool>) =
             uncovered.map(|(node, plan)| (*node, !plan.levels.is_empty())).unzip();
         if !uncovered.is_empty() {
@@ -62,7 +66,7 @@ impl FindingCollector<'_> {
         }
         self.check_sbd();
         // Report a failed test only if no more specific finding explains it.
-        let failed: Vec<_> = node_reports(self.doc, FENCE_TEST_FAILED_ATTR)
+        let failed: Vec<_> = node_attribute_reports(self.doc, FENCE_TEST_FAILED_ATTR)
             .iter()
             .map(|report| report.node)
             .collect();
@@ -97,7 +101,9 @@ impl FindingCollector<'_> {
 
     fn check_sbd(&mut self) {
         let mut nodes_by_finding: BTreeMap<Finding, Vec<_>> = BTreeMap::new();
-        for NodeReport { node, value: fault, .. } in node_reports(self.doc, SBD_FAULT_ATTR) {
+        for NodeAttributeReport { node, value: fault, .. } in
+            node_attribute_reports(self.doc, SBD_FAULT_ATTR)
+        {
             let unreadable =
                 |_| Finding::site_fault("a report on SBD cannot be read", Tierce::SbdList);
             nodes_by_finding
@@ -111,14 +117,17 @@ impl FindingCollector<'_> {
         }
     }
 
-    /// SBD devices cannot power a node back on.
+    /// Returns true if there are fence devices and all are SBD. Such a site cannot power a fenced
+    /// node back on.
     pub(super) fn has_only_sbd_devices(&self) -> bool {
         let configured = devices::fence_devices(self.doc);
         !configured.is_empty() && configured.iter().all(Device::is_sbd)
     }
 
     pub(super) fn check_crash_dumps(&mut self) {
-        for NodeReport { node, value: reason, .. } in node_reports(self.doc, DUMP_FAULT_ATTR) {
+        for NodeAttributeReport { node, value: reason, .. } in
+            node_attribute_reports(self.doc, DUMP_FAULT_ATTR)
+        {
             self.findings.push(Finding::site_fault(
                 format!("a fencing may destroy a crash dump, because of node {node}: {reason}"),
                 remedy!(

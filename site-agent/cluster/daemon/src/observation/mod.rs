@@ -25,7 +25,8 @@ use crate::repairs::{self, RepairEvent};
 /// The state of a site's cluster at one moment.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct SiteObservation {
-    /// The other fields do not change while the CIB's version stays the same.
+    /// The version of the CIB that was observed. The agent needs no new observation while this
+    /// version stays the same.
     pub cib_version: Option<String>,
     /// The state of each requested ticket, by name.
     pub tickets: BTreeMap<String, ServiceState>,
@@ -34,7 +35,8 @@ pub struct SiteObservation {
     pub findings: Vec<Finding>,
     /// The newest repairs on Tierce's own nodes.
     pub repairs: Vec<RepairEvent>,
-    /// The names of all nodes and resources.
+    /// The names that findings may mention, such as those of nodes, resources and constraints. None
+    /// of them is secret.
     pub identifiers: Vec<String>,
     /// The number of `ocf:tierce:primary` resources for each ticket.
     pub primary_counts: BTreeMap<String, usize>,
@@ -44,7 +46,8 @@ pub struct SiteObservation {
     pub nodes_in_service: Vec<String>,
     /// Pacemaker's nodes that are up.
     pub online_nodes: Vec<String>,
-    /// Pacemaker's finished actions. Tierce's own nodes log theirs directly.
+    /// The actions that Pacemaker has finished, for the agent to log. Empty for Tierce's own nodes,
+    /// which log their actions themselves.
     #[serde(skip)]
     pub operation_results: BTreeSet<operations::OperationResult>,
     /// Pacemaker's name for this node.
@@ -87,7 +90,8 @@ pub(crate) fn observe_site(
     let ungranted = tickets.iter().filter(|(_, state)| state.has_dependents && !state.is_granted);
     let ungranted: Vec<String> = ungranted.map(|(name, _)| name.clone()).collect();
     findings.extend(check_takeover_readiness(&mut doc, &ungranted, now)?);
-    let (names, primaries) = (findings::public_identifiers(&doc), primary::count_by_ticket(&doc));
+    let (names, primaries) =
+        (findings::public_identifiers(&doc), primary::count_primaries_by_ticket(&doc));
     let in_service = findings::nodes_in_service(&doc).into_iter().map(str::to_owned).collect();
     let samba = samba::servers_by_ticket(&doc);
     Ok(SiteObservation {
@@ -98,7 +102,7 @@ pub(crate) fn observe_site(
         primary_counts: primaries,
         samba_servers: samba,
         nodes_in_service: in_service,
-        repairs: repairs::read_events(&doc),
+        repairs: repairs::read_repair_events(&doc),
         inventories,
         ..SiteObservation::default()
     })
@@ -106,8 +110,8 @@ pub(crate) fn observe_site(
 
 /// Evaluates a cluster of Tierce's nodes from its CIB alone. Services that are down come first.
 pub fn cluster_faults(doc: &Document) -> Vec<Finding> {
-    let ties = doc.root().descendants().filter(|e| e.name() == "rsc_ticket");
-    let tickets: BTreeSet<_> = ties.filter_map(|e| e.attr("ticket")).collect();
+    let ticket_constraints = doc.root().descendants().filter(|e| e.name() == "rsc_ticket");
+    let tickets: BTreeSet<_> = ticket_constraints.filter_map(|e| e.attr("ticket")).collect();
     let tickets: Vec<_> = tickets.into_iter().map(str::to_owned).collect();
     let observation = match observe_site(doc.clone(), &tickets) {
         Ok(observation) => observation,
@@ -122,9 +126,9 @@ pub fn cluster_faults(doc: &Document) -> Vec<Finding> {
     };
     let down = observation.tickets.iter().filter(|(_, state)| state.is_granted).filter_map(
         |(name, state)| {
-            let Finding { text, remedy: next, .. } =
+            let Finding { text, remedy, .. } =
                 state.idle_finding.clone().or_else(|| state.missing_resource_finding.clone())?;
-            Some(Finding::not_running(format!("{name} does not run: {text}"), next))
+            Some(Finding::not_running(format!("{name} does not run: {text}"), remedy))
         },
     );
     down.chain(observation.findings).collect()
@@ -146,13 +150,15 @@ fn check_takeover_readiness(
     };
     history::apply_status_changes(doc, &tickets.iter().map(grant).collect::<Vec<_>>());
     let states = tickets::native_service_states(doc, tickets, now)?.into_iter();
-    // A grant clears old failures.
+    // A ticket that is idle because of an old failure is not reported, because a real grant would
+    // clear that failure.
     let idle =
         states.filter(|(_, state)| state.failure_reason.is_none()).filter_map(|(ticket, state)| {
-            let Finding { text, remedy: next, .. } = state.idle_finding?;
+            let Finding { text, remedy, .. } = state.idle_finding?;
             let text = format!("a takeover of {ticket} would start nothing: {text}");
-            // The plan of a move looks for this cause and ticket.
-            let finding = Finding::new(Severity::Degraded, Cause::StandbyUnfit, text, next);
+            // The finding must keep this cause and name its ticket, because the planning of a move
+            // finds an unfit standby site by them.
+            let finding = Finding::new(Severity::Degraded, Cause::StandbyUnfit, text, remedy);
             Some(Finding { ticket: Some(ticket), ..finding })
         });
     Ok(idle.collect())

@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 
 use tierce_cib::xml::{Document, Element};
 
-/// The agent's provider is `tierce`.
+/// The `type` attribute of an `ocf:tierce:primary` resource in the CIB.
 pub const AGENT_TYPE: &str = "primary";
 
-/// The node attribute with the score of a node's copy.
+/// Returns the name of the node attribute that scores the node's copy of the ticket's data as a
+/// candidate for primary.
 pub fn copy_score_attribute(ticket: &str) -> String {
     format!("tierce-copy-{}", ticket.replace('/', "."))
 }
 
-pub fn count_by_ticket(doc: &Document) -> BTreeMap<String, usize> {
+pub fn count_primaries_by_ticket(doc: &Document) -> BTreeMap<String, usize> {
     let elements = doc.root().child("configuration").into_iter().flat_map(Element::descendants);
     let mut counts = BTreeMap::new();
     for rsc in elements

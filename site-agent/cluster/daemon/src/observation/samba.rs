@@ -32,12 +32,14 @@ pub(crate) fn servers_by_ticket(doc: &Document) -> BTreeMap<String, SambaPaths> 
             config_dir: path("config_dir", "/etc/ctdb"),
             smb_conf: path("smb_conf", "/etc/samba/smb.conf"),
         };
-        let ties = children_of("constraints").filter(|tie| {
-            let mut named = tie.descendants().map(Element::id).chain([tie.attr("rsc")]);
+        let constraints = children_of("constraints").filter(|constraint| {
+            let mut named =
+                constraint.descendants().map(Element::id).chain([constraint.attr("rsc")]);
             named.any(|id| id == top.id() || id == ctdb.id())
         });
-        by_ticket
-            .extend(ties.filter_map(|tie| Some((tie.attr("ticket")?.to_owned(), server.clone()))));
+        by_ticket.extend(constraints.filter_map(|constraint| {
+            Some((constraint.attr("ticket")?.to_owned(), server.clone()))
+        }));
     }
     by_ticket
 }

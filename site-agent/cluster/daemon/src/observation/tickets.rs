@@ -35,7 +35,9 @@ pub struct ServiceState {
     pub failure_reason: Option<String>,
     /// Resources that are down because they have failed.
     pub failed_resources: BTreeSet<String>,
-    /// The fail counts of the parts that the cluster would restart for ever, summed over all nodes.
+    /// The fail count, summed over all nodes, of each required resource that the cluster would
+    /// restart indefinitely. Resources with several instances, a `migration-threshold` or ignored
+    /// failures are left out.
     pub fail_counts: BTreeMap<String, u32>,
     /// Set if no dependent runs and the cluster plans no change.
     pub idle_finding: Option<Finding>,
@@ -78,7 +80,8 @@ pub fn ticket_dependents<'a>(doc: &'a Document, ticket: &str) -> Vec<(&'a str, O
     found
 }
 
-/// For Tierce's own nodes. All of them are guarded, so `may_run_locally` is always true.
+/// Computes the ticket states at a site of Tierce's own nodes. `may_run_locally` is always true
+/// there, because every node runs its own guard.
 pub(super) fn native_service_states(
     doc: &mut Document,
     tickets: &[String],
@@ -140,7 +143,8 @@ pub fn plan_service_states<'a>(
 pub fn online_nodes(doc: &Document) -> Vec<String> {
     let status = doc.root().child("status");
     let states = status.into_iter().flat_map(|status| status.children_named("node_state"));
-    // Pacemaker 3 stores a timestamp in these attributes instead of a keyword.
+    // Only the negative values are listed, because for an online node Pacemaker 3 stores a
+    // timestamp instead of "true" or "online".
     let is_set = |state: &Element<'_>, name| {
         state.attr(name).is_some_and(|value| !matches!(value, "false" | "offline" | "0"))
     };
@@ -182,7 +186,8 @@ fn total_fail_counts(doc: &Document) -> BTreeMap<String, u32> {
     totals
 }
 
-/// Resources with a pending action. The plan treats a pending start as done.
+/// Returns the resources with an action in progress. The scheduler's plan cannot tell, because it
+/// treats a pending start as finished.
 fn pending_resources(doc: &Document) -> BTreeSet<String> {
     let status = doc.root().child("status");
     let resources =
@@ -195,7 +200,8 @@ fn pending_resources(doc: &Document) -> BTreeSet<String> {
 /// The facts from the CIB that the scheduler's plan does not expose.
 struct CibFacts {
     fail_counts: BTreeMap<String, u32>,
-    /// The plan omits `target-role=Stopped` as a reason on a node that is already excluded.
+    /// The resources with `target-role=Stopped`. The plan does not give that reason for a node that
+    /// is already excluded for another one.
     disabled_resources: BTreeSet<String>,
     pending_resources: BTreeSet<String>,
     online_nodes: BTreeSet<String>,
@@ -241,9 +247,11 @@ fn evaluate_dependents(plan: &Plan<'_>, resources: &[Dependent], facts: &CibFact
             }
         }
     }
-    // A clone can provide the service while some of its instances are down.
+    // The service counts as idle only if nothing at all runs, because a clone still serves while
+    // some of its instances are down.
     let is_idle = state.active_resources.is_empty() && !state.in_transition;
-    // A resource on a lost node waits for that node's fencing, which may never succeed.
+    // A service that runs only on lost nodes is reported too. It looks active, but cannot be
+    // recovered until those nodes are fenced, which may never happen.
     let awaiting_fencing = lost.first().filter(|_| !is_serving);
     state.idle_finding = awaiting_fencing
         .or(down.first().filter(|_| is_idle))

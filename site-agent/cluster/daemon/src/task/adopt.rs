@@ -1,8 +1,9 @@
-//! Keeps the guard in sync with the configuration: running resources that gain a ticket constraint
-//! are adopted, and those that lose it are dropped.
+//! Keeps the guard in sync with the configuration. A running resource that gains a ticket
+//! constraint is *adopted*, which means that the guard starts to watch it. One that loses its
+//! constraint is no longer watched.
 //!
-//! The set of running resources comes from this node's own operation results. The CIB lags behind,
-//! and could bring back a resource that has just stopped.
+//! The set of running resources comes from this node's own operation results, because the CIB lags
+//! behind and may still list a resource that has just stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -25,7 +26,8 @@ pub(super) struct RunningResources {
     /// Keyed by resource id and `promoted`, because the promoted role has its own record. Each
     /// record lists the tickets under which the guard knows it.
     records: BTreeMap<(String, bool), ResourceRecord>,
-    /// Cached from the CIB. `None` after a configuration change.
+    /// The tickets that each resource needs, cached from the CIB. A configuration change resets
+    /// this to `None`.
     pub(super) ticket_requirements: Option<BTreeMap<String, TicketRequirements>>,
     /// The earliest retry of a failed adoption, on `CLOCK_BOOTTIME`.
     retry_at: Duration,
@@ -79,19 +81,20 @@ impl RunningResources {
         }
     }
 
-    /// `rc` is the operation's OCF exit code.
+    /// Updates the set of running resources from a finished operation, whose OCF exit code is `rc`.
     pub(super) fn record_result(&mut self, operation: &Operation, rc: i32) {
         let rsc = &operation.record.rsc;
         match (operation.record.task, rc) {
             (OperationTask::Stop, 0) => self.remove(rsc),
             (OperationTask::Demote, 0) => drop(self.records.remove(&(rsc.clone(), true))),
-            // Not running. A record with tickets stays until a stop has succeeded.
+            // OCF code 7 means "not running". A record with tickets is kept nevertheless, because
+            // only a successful stop proves that the resource has ended.
             (OperationTask::Monitor, 7) => {
                 self.records.retain(|key, entry| key.0 != *rsc || !entry.tickets.is_empty());
             }
-            // Running, or degraded.
+            // These OCF codes mean "running" and "running, but degraded".
             (OperationTask::Monitor, 0 | 190) => _ = self.get_or_insert(operation, false),
-            // Promoted: healthy, failed or degraded.
+            // These OCF codes mean "promoted", "promoted, but failed" and "promoted, but degraded".
             (OperationTask::Monitor, 8 | 9 | 191) => {
                 self.get_or_insert(operation, false);
                 self.get_or_insert(operation, true);
@@ -141,11 +144,11 @@ impl NodeTask {
     /// resources stop.
     pub(super) fn publish_leases(&mut self) {
         let held = self.node.held_leases();
-        let has_non_members = self.has_unknown_resources();
-        let timed = held
-            .iter()
-            .map(|held| (&*held.ticket, kernel_lease(&self.settings.guard, held, has_non_members)));
-        let untimed = self.node.untimed_tickets().map(|ticket| (ticket, Lease::endless(0)));
+        let has_unknown_resources = self.has_unknown_resources();
+        let timed = held.iter().map(|held| {
+            (&*held.ticket, kernel_lease(&self.settings.guard, held, has_unknown_resources))
+        });
+        let untimed = self.node.tickets_without_lease().map(|ticket| (ticket, Lease::endless(0)));
         let leases: BTreeMap<_, _> = timed.chain(untimed).collect();
         self.kernel_leases.retain(|ticket| leases.contains_key(ticket));
         for (ticket, lease) in leases {
@@ -155,7 +158,7 @@ impl NodeTask {
 
     /// True if a resource may be running under a ticket without the guard's knowledge.
     pub(super) fn has_unknown_resources(&self) -> bool {
-        self.running.adoption_failed
+        self.running_resources.adoption_failed
             || self.guard.as_ref().is_some_and(GuardHandle::has_unreadable_record)
     }
 
@@ -167,24 +170,25 @@ impl NodeTask {
             guard.renew_leases(self.node.held_leases());
         }
         if let Err(error) = self.adopt_resources() {
-            self.running.adoption_failed = true;
+            self.running_resources.adoption_failed = true;
             self.publish_leases();
-            self.running.retry_at = read_clock().monotonic + DISK_RETRY_DELAY;
+            self.running_resources.retry_at = read_clock().monotonic + DISK_RETRY_DELAY;
             self.raise_alarm(format!(
                 "the guard may not know all resources that run under tickets: {error}"
             ));
         }
     }
 
-    /// The reconciler keeps its old list if the CIB is invalid.
+    /// After a CIB change, gives the reconciler the new list of units and their tickets. The
+    /// reconciler keeps its old list if the CIB is invalid.
     pub(super) fn update_reconciler_units(&mut self) {
-        let is_member = self.view.is_some() && self.node.role() != Role::Joining;
-        if !is_member || !std::mem::take(&mut self.units_stale) {
+        let is_member = self.ring_view.is_some() && self.node.role() != Role::Joining;
+        if !is_member || !std::mem::take(&mut self.reconciler_units_stale) {
             return;
         }
-        if self.running.ticket_requirements.is_none() {
+        if self.running_resources.ticket_requirements.is_none() {
             let mut doc = self.node.cib().clone();
-            self.running.ticket_requirements =
+            self.running_resources.ticket_requirements =
                 PreparedCluster::from_cib(&mut doc, read_clock().wall)
                     .ok()
                     .map(PreparedCluster::into_ticket_requirements);
@@ -195,27 +199,28 @@ impl NodeTask {
                 tickets: needs.start_tickets.clone(),
             })
         };
-        if let Some(all) = &self.running.ticket_requirements {
+        if let Some(all) = &self.running_resources.ticket_requirements {
             self.reconciler.set_managed_units(all.values().filter_map(unit).collect());
         }
     }
 
     /// Rewrites unreadable records from memory. Returns the path of one that is still unreadable,
     /// if any.
-    pub(super) fn repair_records(&mut self) -> Option<PathBuf> {
-        let (guard, records) = (self.guard.as_mut()?, self.resource_agents.executor.records());
+    pub(super) fn repair_resource_records(&mut self) -> Option<PathBuf> {
+        let (guard, records) = (self.guard.as_mut()?, self.action_executor.executor.records());
         let (_, mut unreadable) = records.list();
         if unreadable.is_empty() && !guard.has_unreadable_record() {
             return None;
         }
-        // The tickets of a resource that a probe has found are unknown until its adoption.
-        let needs = |id: &String| self.running.ticket_requirements.as_ref()?.get(id);
+        // Only records whose tickets are known may be rewritten. A resource that a probe has found
+        // has an empty list until its adoption, even if it needs a ticket.
+        let needs = |id: &String| self.running_resources.ticket_requirements.as_ref()?.get(id);
         let is_known = |record: &&ResourceRecord| {
             !record.tickets.is_empty()
                 || !record.promoted
                     && needs(&record.id).is_some_and(|needs| needs.start_tickets.is_empty())
         };
-        for record in self.running.records.values().filter(is_known) {
+        for record in self.running_resources.records.values().filter(is_known) {
             let path = records.path(&record.id, record.promoted);
             unreadable.retain(|error| error.path != path || records.insert(record).is_err());
         }
@@ -225,13 +230,13 @@ impl NodeTask {
 
     fn adopt_resources(&mut self) -> Result<(), AdoptError> {
         let (now, records, mut held) =
-            (read_clock(), self.resource_agents.executor.records(), self.node.held_leases());
+            (read_clock(), self.action_executor.executor.records(), self.node.held_leases());
         let RunningResources {
             records: entries,
             ticket_requirements: needs,
             retry_at,
             adoption_failed: has_failed,
-        } = &mut self.running;
+        } = &mut self.running_resources;
         held.retain(|held| now.monotonic < held.stop_at);
         if held.is_empty() || now.monotonic < *retry_at || self.node.role() == Role::Joining {
             return Ok(());
@@ -249,11 +254,11 @@ impl NodeTask {
             let wanted = if *promoted { &needs.promote_tickets } else { &needs.start_tickets };
             let new_tickets =
                 tickets_to_guard(&entry.tickets, wanted, |t| held.iter().any(|h| h.ticket == *t));
-            // Defer while an operation is in flight. If its record lost all tickets, the operation
-            // would conclude that the guard has stopped the resource. A stop may also have just
-            // removed the record.
+            // Two changes must wait while an operation on the resource is in flight. Removing all
+            // tickets would make the operation conclude that the guard has stopped the resource.
+            // Writing a missing record could undo its removal by a stop that has just succeeded.
             let must_wait = || {
-                self.in_flight.has_non_monitor(rsc)
+                self.in_flight.has_non_monitor_operation(rsc)
                     && (new_tickets.is_empty() || records.get(rsc, false) == Ok(None))
             };
             if new_tickets == entry.tickets && !is_retry || must_wait() {
@@ -269,7 +274,7 @@ impl NodeTask {
                 result = Err(AdoptError::WriteRecord(error));
                 continue;
             }
-            if let Err(error) = self.resource_agents.executor.adopt_resource(&record) {
+            if let Err(error) = self.action_executor.executor.adopt_resource(&record) {
                 result = Err(AdoptError::Registry(error));
             }
             tracing::info!(
@@ -283,7 +288,8 @@ impl NodeTask {
         }
         let Some(guard) = &mut self.guard else { return result };
         for held in held.into_iter().filter(|held| tickets.contains(&held.ticket)) {
-            // The result is not awaited, because each renewal retries an unresponsive guard.
+            // The result is not awaited. If the guard does not respond now, later lease renewals
+            // try again.
             drop(guard.arm_ticket(held));
         }
         if changed {

@@ -1,9 +1,10 @@
 //! Writes the CIB in the background, because the event loop must stop resources even if the disk
 //! hangs.
 //!
-//! Two kinds of effect are deferred until the write completes. One acknowledges a change
-//! (`kept-first`). The other writes the journal, whose ring number vouches for the CIB on disk
-//! after a restart.
+//! Two kinds of effect are deferred until the write completes:
+//! - Acknowledgements of changes, which must be on disk first (invariant `kept-first`).
+//! - Journal writes. After a restart, the ring number in the journal is taken as the age of the
+//!   stored CIB, so the journal must not get ahead of the CIB.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,8 +24,8 @@ pub(super) struct CibWriter {
     after_current_write: Vec<Effect>,
     /// `Some` if the CIB has changed during the current write, so that another write must follow.
     after_next_write: Option<Vec<Effect>>,
-    /// The ids of the requests whose responses wait for the disk. Other responses must not, because
-    /// a stop action may depend on them.
+    /// The ids of the requests that are answered only once the CIB is on disk. Other requests must
+    /// not wait for the disk, because a resource agent may send them during a stop.
     pub(super) durable_requests: BTreeSet<u64>,
 }
 
@@ -51,7 +52,7 @@ impl CibWriter {
     /// Returns the effect, unless it has to wait for a write.
     pub(super) fn pass_or_defer(&mut self, effect: Effect) -> Option<Effect> {
         let needs_disk = match &effect {
-            Effect::Respond { request_id: number, .. } => self.durable_requests.remove(number),
+            Effect::Respond { request_id, .. } => self.durable_requests.remove(request_id),
             other => matches!(other, Effect::PersistJournal(..) | Effect::JournalReplicated { .. }),
         };
         if !needs_disk || !self.is_writing() {

@@ -1,4 +1,5 @@
-//! Keeps a key in this node's crash kernel, and listens for the crash kernels of the others.
+//! Supports fencing without loss of crash dumps. It equips this node's crash kernel with a key for
+//! signing its crash announcements, and listens for the announcements of other nodes.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,26 +20,27 @@ use super::NodeTask;
 use crate::limits::DUMP_RESTART_DELAY;
 
 /// The key in the crash kernel, or why it has none. `None` until the first attempt has ended.
-type ArmStatus = Option<Result<PublicKey, ArmError>>;
+type CrashKernelStatus = Option<Result<PublicKey, CrashKernelError>>;
 
 #[derive(Clone, Debug, thiserror::Error)]
-enum ArmError {
+enum CrashKernelError {
     #[error("tierce-dump has exited")]
-    HelperExited,
+    Exited,
     #[error("cannot run tierce-dump: {0}")]
-    HelperIo(Arc<std::io::Error>),
+    Io(Arc<std::io::Error>),
     #[error("{0}")]
-    HelperReported(String),
+    Reported(String),
 }
 
 /// A supervised `tierce-dump watch` process.
 struct DumpHelper {
     args: Vec<String>,
-    status: watch::Receiver<ArmStatus>,
+    status: watch::Receiver<CrashKernelStatus>,
     _supervisor: JoinSet<()>,
 }
 
-/// Each task has its own `JoinSet`, so that dropping the entry aborts the task.
+/// The `tierce-dump` helper and the listeners for crash announcements. Each runs in its own
+/// `JoinSet`, so that removing it from here aborts its task.
 #[derive(Default)]
 pub(super) struct CrashDumpState {
     helper: Option<DumpHelper>,
@@ -64,7 +66,7 @@ impl NodeTask {
         status.and_then(Result::err).map(|e| e.to_string()).or(listen_error)
     }
 
-    fn arm_crash_kernel(&mut self) -> ArmStatus {
+    fn arm_crash_kernel(&mut self) -> CrashKernelStatus {
         let wanted = self.settings.dump.as_ref().map(|settings| {
             let others = self.settings.nodes.iter().filter(|node| node.name != self.settings.node);
             let peers = others.flat_map(|node| &node.addresses);
@@ -112,11 +114,11 @@ impl NodeTask {
     }
 }
 
-async fn supervise_dump_helper(args: Vec<String>, status_tx: watch::Sender<ArmStatus>) {
+async fn supervise_dump_helper(args: Vec<String>, status_tx: watch::Sender<CrashKernelStatus>) {
     loop {
         let error = match run_dump_helper(&args, &status_tx).await {
-            Ok(()) => ArmError::HelperExited,
-            Err(e) => ArmError::HelperIo(Arc::new(e)),
+            Ok(()) => CrashKernelError::Exited,
+            Err(e) => CrashKernelError::Io(Arc::new(e)),
         };
         tracing::warn!(
             reason = %error,
@@ -131,7 +133,7 @@ async fn supervise_dump_helper(args: Vec<String>, status_tx: watch::Sender<ArmSt
 #[expect(clippy::disallowed_methods, reason = "follows the output line by line")]
 async fn run_dump_helper(
     args: &[String],
-    status_tx: &watch::Sender<ArmStatus>,
+    status_tx: &watch::Sender<CrashKernelStatus>,
 ) -> std::io::Result<()> {
     let mut command = Command::new(std::env::current_exe()?.with_file_name("tierce-dump"));
     let mut child = command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
@@ -141,7 +143,7 @@ async fn run_dump_helper(
         tracing::info!(report = line, "crash kernel checked");
         let key = line.strip_prefix("key=").and_then(|key| key.parse().ok());
         status_tx.send_replace(Some(key.ok_or_else(|| {
-            ArmError::HelperReported(line.trim_start_matches("error=").to_owned())
+            CrashKernelError::Reported(line.trim_start_matches("error=").to_owned())
         })));
     }
     Ok(())

@@ -3,27 +3,28 @@
 use std::time::Duration;
 
 use tierce_fencing::{
-    Action as Power, Confirmation, FailureKind, Fencer, Request, Settings, Verdict, sbd,
+    Action as FenceAction, Confirmation, FailureKind, Fencer, FencerSettings, Request, Verdict, sbd,
 };
 use tierce_remedy::Diagnose;
 use tierce_scheduler::history::StatusChange;
 use tierce_scheduler::{Operation, Task as OperationTask};
 use tokio::sync::oneshot;
 
-use super::{ConfiguredFencer, NodeTask, TaskOutcome};
+use super::{BackgroundTaskOutcome, ConfiguredFencer, NodeTask};
 use crate::error::NodeError;
 use crate::findings::FENCE_TEST_FAILED_ATTR;
-use crate::handle::Ack;
+use crate::handle::AckSender;
 use crate::limits::{
-    DEFAULT_DEVICE_CHECK_INTERVAL, FENCING_TIMEOUT, MANUAL_DEVICE_TIMEOUT, MIN_RECURRING_INTERVAL,
-    POWER_CHECK_TIMEOUT, QUICK_POWER_CHECK_TIMEOUT,
+    DEFAULT_DEVICE_CHECK_INTERVAL, FENCING_TIMEOUT, MANUAL_FENCE_ACTION_TIMEOUT,
+    MIN_RECURRING_INTERVAL, POWER_CHECK_TIMEOUT, QUICK_POWER_CHECK_TIMEOUT,
 };
 use crate::view::{FenceTestResult, FenceTestSubject, FencingView};
 use crate::{devices, findings};
 
 impl NodeTask {
-    /// A fence device is started on the node that monitors it, but every node can use it.
-    pub(super) fn run_device_operation(&mut self, call: u64, operation: &Operation) {
+    /// Starts, stops or monitors a fence device. Starting only makes this node monitor the device;
+    /// any node can fence with it.
+    pub(super) fn run_fence_device_operation(&mut self, call: u64, operation: &Operation) {
         let (rsc, task) = (operation.record.rsc.clone(), operation.record.task);
         let is_started = self.started_fence_devices.contains(&rsc);
         match task {
@@ -45,23 +46,24 @@ impl NodeTask {
         }
         let fencer = self.refresh_fencer();
         self.background_tasks.spawn(async move {
-            let ending =
-                |rc, reason| crate::actions::build_result(rc, None, reason, Duration::ZERO);
-            let ending = match fencer {
-                _ if known_rc.is_some() => ending(known_rc.unwrap_or(0), String::new()),
-                None => ending(1, "the fence device configuration is invalid".to_owned()),
+            let result = |rc, reason| {
+                crate::actions::build_operation_result(rc, None, reason, Duration::ZERO)
+            };
+            let result = match fencer {
+                _ if known_rc.is_some() => result(known_rc.unwrap_or(0), String::new()),
+                None => result(1, "the fence device configuration is invalid".to_owned()),
                 Some(fencer) => match fencer.monitor(&rsc).await {
-                    Ok(Ok(())) => ending(0, String::new()),
-                    // A fencing preempted the monitor. The next periodic check reports the device's
-                    // state.
+                    Ok(Ok(())) => result(0, String::new()),
+                    // A fencing has interrupted the monitor, which says nothing about the device.
+                    // Report success, and leave it to the next periodic check.
                     Ok(Err(failure)) if failure.kind == FailureKind::Interrupted => {
-                        ending(0, String::new())
+                        result(0, String::new())
                     }
-                    Ok(Err(failure)) => ending(1, failure.to_string()),
-                    Err(e) => ending(1, e.to_string()),
+                    Ok(Err(failure)) => result(1, failure.to_string()),
+                    Err(e) => result(1, e.to_string()),
                 },
             };
-            TaskOutcome::OperationFinished { call, result: ending }
+            BackgroundTaskOutcome::OperationFinished { call, result }
         });
     }
 
@@ -111,7 +113,7 @@ impl NodeTask {
         if let Some(&(device, obstacle)) = blocked.unwrap_or_default().first() {
             return Err(NodeError::SbdUnusable { device: device.to_owned(), node, obstacle });
         }
-        if plan.can_prove {
+        if plan.can_prove_off {
             return Ok(());
         }
         let devices: Vec<_> = plan.levels.into_iter().flatten().map(|(device, _)| device).collect();
@@ -122,8 +124,9 @@ impl NodeTask {
         })
     }
 
-    /// An operator's confirmation counts like a device's proof, unless a device contradicts it.
-    pub(super) fn confirm_node_down(&mut self, confirmation: Confirmation, reply: Ack) {
+    /// Accepts an operator's confirmation that a node is off as proof of a fencing, unless the node
+    /// is in the ring or a fence device reports that it has power.
+    pub(super) fn confirm_node_down(&mut self, confirmation: Confirmation, reply: AckSender) {
         let refusal = if self.settings.nodes.iter().all(|node| node.name != confirmation.node) {
             Some(NodeError::UnknownNode(confirmation.node.clone()))
         } else if self.state().members.contains(&confirmation.node) {
@@ -157,7 +160,7 @@ impl NodeTask {
                 Some(fencer) => {
                     let status_request = Request::new(
                         &confirmation.node,
-                        Power::Status,
+                        FenceAction::Status,
                         "an operator confirmed that the node is down",
                         timeout,
                     );
@@ -170,15 +173,16 @@ impl NodeTask {
                 }
                 None => Ok(()),
             };
-            TaskOutcome::ConfirmationChecked { record, verdict, reply }
+            BackgroundTaskOutcome::ConfirmationChecked { record, verdict, reply }
         });
     }
 
-    fn fencer_settings(&self) -> Settings {
+    fn fencer_settings(&self) -> FencerSettings {
         let (node, members) = (self.settings.node.clone(), self.members.clone());
-        let mut settings = Settings { local_node: node, members, ..Settings::default() };
-        if let Some(folder) = &self.settings.fence_agent_dir {
-            settings.agent_dirs.fence_agents.clone_from(folder);
+        let mut settings =
+            FencerSettings { local_node: node, members, ..FencerSettings::default() };
+        if let Some(dir) = &self.settings.fence_agent_dir {
+            settings.agent_dirs.fence_agents.clone_from(dir);
         }
         settings
     }
@@ -212,7 +216,7 @@ impl NodeTask {
     }
 
     /// Powers on or reboots a node. Refuses unless the node is known to be down.
-    pub(super) fn switch_power(&mut self, node: &str, action: Power, reply: Ack) {
+    pub(super) fn switch_power(&mut self, node: &str, action: FenceAction, reply: AckSender) {
         // Restoring power during a fencing would invalidate its proof.
         let down = findings::is_confirmed_down(self.node.cib(), node);
         let Some(fencer) = self.refresh_fencer().filter(|_| down) else {
@@ -223,17 +227,23 @@ impl NodeTask {
             };
             return drop(reply.send(Err(error)));
         };
-        let request = Request::new(node, action, "requested by an operator", MANUAL_DEVICE_TIMEOUT);
+        let request =
+            Request::new(node, action, "requested by an operator", MANUAL_FENCE_ACTION_TIMEOUT);
         tokio::spawn(async move {
             let outcome = fencer.fence(request).await;
             reply.send(match (action, &outcome.verdict) {
-                (Power::On, Verdict::Alive(_)) | (Power::Reboot, Verdict::Dead(_)) => Ok(()),
+                (FenceAction::On, Verdict::Alive(_)) | (FenceAction::Reboot, Verdict::Dead(_)) => {
+                    Ok(())
+                }
                 _ => Err(NodeError::PowerOnFailed(outcome.node)),
             })
         });
     }
 
-    pub(super) fn start_device_tests(&mut self, reply: oneshot::Sender<Vec<FenceTestResult>>) {
+    pub(super) fn start_fence_device_tests(
+        &mut self,
+        reply: oneshot::Sender<Vec<FenceTestResult>>,
+    ) {
         let members = self.state().members;
         let nodes = self
             .settings
@@ -245,13 +255,15 @@ impl NodeTask {
             self.node.cib().clone(),
             nodes.collect(),
         );
-        self.background_tasks
-            .spawn(async move { TaskOutcome::DevicesTested { results: tests.await, reply } });
+        self.background_tasks.spawn(async move {
+            BackgroundTaskOutcome::DevicesTested { results: tests.await, reply }
+        });
     }
 
-    /// Clears the fault of each working device by reprobing it on the node that reported the fault.
-    /// A member that fails the test carries the attribute `FAILED_TEST` until it passes.
-    pub(super) fn record_device_tests(&mut self, results: &[FenceTestResult]) {
+    /// Updates the CIB after `tierce fence test`. A device that passed is probed again on each node
+    /// that had reported it as faulty, which clears the fault. A ring member whose test failed gets
+    /// `FENCE_TEST_FAILED_ATTR` until it passes.
+    pub(super) fn record_fence_device_tests(&mut self, results: &[FenceTestResult]) {
         let mut changes = Vec::new();
         for rsc in results.iter().filter_map(FenceTestResult::working_device) {
             let fault = format!("{}{rsc}", findings::DEVICE_FAULT_PREFIX);
@@ -278,34 +290,35 @@ impl NodeTask {
             }
         }
         if !changes.is_empty() {
-            self.submit_status(changes);
+            self.submit_status_changes(changes);
         }
     }
 
     /// A fencing succeeds only with proof that the node has stopped (invariant `proof-or-nothing`).
     pub(super) fn start_fencing(&mut self, call: u64, node: String, action: &str, reason: String) {
         let action = match action {
-            "off" => Power::Off,
-            "on" => Power::Unfence,
-            _ => Power::Reboot,
+            "off" => FenceAction::Off,
+            "on" => FenceAction::Unfence,
+            _ => FenceAction::Reboot,
         };
         let Some(fencer) = self.refresh_fencer() else {
-            if action != Power::Unfence {
+            if action != FenceAction::Unfence {
                 tracing::error!(node, reason, result = "no fence device", "fencing failed");
                 let record = FencingView::without_device(&self.settings.node, node, reason);
                 return drop(self.background_tasks.spawn(async move {
-                    TaskOutcome::FencingFinished { call, ok: false, record }
+                    BackgroundTaskOutcome::FencingFinished { call, ok: false, record }
                 }));
             }
             self.fencing_counts.record(false);
             return self.complete_command(call, false);
         };
         tracing::debug!(%node, ?action, reason, "fencing");
-        if action != Power::Unfence {
+        if action != FenceAction::Unfence {
             self.fencing_targets.insert(call, node.clone());
         }
         let local_node = self.settings.node.clone();
-        // Each level gets a share of the time, and SBD's share must cover the node's watchdog.
+        // The fencer divides the timeout among the fencing levels. So it is raised until one
+        // level's share is long enough for SBD to wait out the target's watchdog.
         let watchdog = self.members.get(&node).watchdog();
         let levels = fencer.plan(&node).levels.len() as u32;
         let timeout = FENCING_TIMEOUT
@@ -315,7 +328,7 @@ impl NodeTask {
         self.background_tasks.spawn(async move {
             let outcome = fencer.fence(Request::new(&node, action, &reason, timeout)).await;
             let ok = match action {
-                Power::Unfence => {
+                FenceAction::Unfence => {
                     outcome.verdict.proof().is_none()
                         && outcome.attempts.iter().all(|t| t.result.is_ok())
                 }
@@ -329,8 +342,8 @@ impl NodeTask {
                 "fenced"
             );
             match action {
-                Power::Unfence => TaskOutcome::CommandFinished { call, ok },
-                _ => TaskOutcome::FencingFinished {
+                FenceAction::Unfence => BackgroundTaskOutcome::CommandFinished { call, ok },
+                _ => BackgroundTaskOutcome::FencingFinished {
                     call,
                     ok,
                     record: FencingView::from_outcome(&local_node, &outcome, &reason),

@@ -13,7 +13,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::sleep;
 
 use super::protection::ProtectionCache;
-use super::{NodeTask, RecurringKey, TaskOutcome, read_clock};
+use super::{BackgroundTaskOutcome, NodeTask, RecurringOperationKey, read_clock};
 use crate::carrier;
 use crate::findings::{
     ADDRESS_FAULT_PREFIX, AGENT_MISSING_ATTR, BOOT_ATTR, DEVICE_FAULT_PREFIX, DUMP_FAULT_ATTR,
@@ -33,7 +33,8 @@ pub(super) struct HealthState {
     sbd_fault_since: Option<Duration>,
     /// Maps each fence device whose last check failed to the kind of failure.
     device_failures: BTreeMap<String, &'static str>,
-    /// Keyed by network number (from 1) and the name of the ring member.
+    /// When each peer became unreachable over a ring network, keyed by the network's number (from
+    /// 1) and the peer's name.
     unreachable_since: BTreeMap<(usize, String), Duration>,
     /// The result of the last completed `carrier_check`.
     addresses_without_carrier: BTreeMap<IpAddr, String>,
@@ -46,17 +47,18 @@ impl NodeTask {
         repair.tickets.extend(ticket);
         let events = &mut self.health.recent_repairs;
         events.push(RepairEvent::new(&self.settings.node, &repair));
-        events.drain(..events.len().saturating_sub(repairs::MAX_EVENTS));
+        events.drain(..events.len().saturating_sub(repairs::MAX_REPAIR_EVENTS));
     }
 
     /// Submits the differences between the current faults and this node's attributes in the CIB.
     pub(super) async fn publish_health(&mut self) {
-        if self.shutdown.is_some() || self.view.is_none() || self.node.role() == Role::Joining {
+        if self.shutdown.is_some() || self.ring_view.is_none() || self.node.role() == Role::Joining
+        {
             return;
         }
         let mut faults = self.link_faults().await;
         faults.extend(self.address_faults().await);
-        let unreadable = self.repair_records();
+        let unreadable = self.repair_resource_records();
         faults.extend(
             unreadable.map(|path| (UNREADABLE_RECORD_ATTR.to_owned(), path.display().to_string())),
         );
@@ -115,7 +117,7 @@ impl NodeTask {
         };
         let changes: Vec<StatusChange> = cleared.copied().chain(updated).map(change).collect();
         if !changes.is_empty() {
-            self.submit_status(changes);
+            self.submit_status_changes(changes);
         }
     }
 
@@ -172,7 +174,8 @@ impl NodeTask {
     /// The check runs after `interval`. Stopping the device cancels it.
     pub(super) fn schedule_device_check(&mut self, device: String, interval: Duration) {
         let Some(fencer) = self.refresh_fencer() else { return };
-        let key = RecurringKey { rsc: device.clone(), task: "check".to_owned(), interval_ms: 0 };
+        let key =
+            RecurringOperationKey { rsc: device.clone(), task: "check".to_owned(), interval_ms: 0 };
         let previous = self.health.device_failures.get(&device).copied();
         let task = self.background_tasks.spawn(async move {
             sleep(interval).await;
@@ -183,7 +186,7 @@ impl NodeTask {
                 }
                 _ => previous,
             };
-            TaskOutcome::DeviceChecked { device, interval, failure }
+            BackgroundTaskOutcome::DeviceChecked { device, interval, failure }
         });
         if let Some(previous) = self.recurring_tasks.insert(key, task) {
             previous.abort();

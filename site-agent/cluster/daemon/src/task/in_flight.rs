@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use tierce_scheduler::Task;
 use tokio::sync::watch;
 
-/// Keyed by call id.
+/// The operations that this node has been told to run and has not finished, keyed by call id.
 #[derive(Debug, Default)]
 pub(super) struct InFlightOperations(BTreeMap<u64, InFlightOperation>);
 
@@ -71,7 +71,8 @@ impl InFlightOperations {
         Some(&operation.rsc)
     }
 
-    /// Used when the coordinator that sent the commands has been superseded.
+    /// Prevents pending starts, promotions and migrations from beginning. Used when the coordinator
+    /// that ordered them has been replaced.
     pub(super) fn cancel_activations(&self) {
         self.0
             .values()
@@ -79,7 +80,7 @@ impl InFlightOperations {
             .for_each(InFlightOperation::cancel);
     }
 
-    pub(super) fn has_non_monitor(&self, rsc: &str) -> bool {
+    pub(super) fn has_non_monitor_operation(&self, rsc: &str) -> bool {
         self.0.values().any(|operation| operation.rsc == rsc && operation.task != Task::Monitor)
     }
 
@@ -95,7 +96,8 @@ impl InFlightOperations {
 }
 
 impl OperationSlot {
-    /// Waits until earlier operations can no longer change what this one examines.
+    /// For a monitor or probe, waits until the earlier starts, promotions and migrations of its
+    /// resource have finished. Returns at once for any other operation.
     pub(super) async fn wait_for_predecessors(&mut self) {
         for predecessor in &mut self.predecessors {
             while predecessor.changed().await.is_ok() {}
@@ -108,7 +110,7 @@ impl OperationSlot {
 
     pub(super) async fn cancelled(&mut self) {
         if self.cancel_rx.wait_for(|is_cancelled| *is_cancelled).await.is_err() {
-            std::future::pending::<()>().await; // nobody can cancel it any more
+            std::future::pending::<()>().await; // The sender is gone, so no cancellation can come.
         }
     }
 }

@@ -26,8 +26,8 @@ impl NodeTask {
         self.send_to_agent(NodeToAgent::Activate(journal));
     }
 
-    /// Closes the connection. Another agent can become active only after the process has exited
-    /// too.
+    /// Tells the local agent to exit, and closes its connection. Another node's agent can become
+    /// active only after this agent has exited or its permission to act has expired.
     pub(super) fn stop_agent(&mut self, reason: &str) {
         tracing::info!(reason = reason, "deactivating this node's agent");
         self.send_to_agent(NodeToAgent::Terminate(reason.to_owned()));
@@ -39,13 +39,14 @@ impl NodeTask {
     pub(super) async fn extend_agent_lease(&mut self) {
         self.health.agent_last_active_at = Some(read_clock().monotonic);
         if let Ok(Some((ring, until))) = self.membership.lend_lease().await
-            && self.view.as_ref().is_some_and(|view| view.ring == ring)
+            && self.ring_view.as_ref().is_some_and(|view| view.ring == ring)
         {
             self.send_to_agent(NodeToAgent::ActiveUntil(until));
         }
     }
 
-    /// A new connection implies that the previous agent process is dead.
+    /// Registers a newly connected agent. The previous agent must have exited, because an agent
+    /// connects only while it holds the node's agent lock.
     pub(super) async fn handle_agent_connected(
         &mut self,
         sender: mpsc::Sender<NodeToAgent>,
@@ -55,14 +56,15 @@ impl NodeTask {
         self.agent = Some(AgentConnection { sender, id: connection });
         let _ = id_reply.send(connection);
         if self.shutdown.is_some() {
-            // The previous agent is dead, so another node's agent can take over.
+            // This node is leaving, so the new agent is turned away. Its connection proves that the
+            // previous agent has exited, so another node's agent can take over at once.
             self.stop_agent("this node leaves the site");
             return self.handle_agent_exited(connection).await;
         }
-        if self.journal_disk.is_broken() {
+        if self.journal_store.is_broken() {
             return self.stop_agent("the journal cannot be written to this node's disk");
         }
-        self.lock_lender.reclaim_quorum_lease(&self.membership).await;
+        self.lock_server.reclaim_quorum_lease(&self.membership).await;
         match tierce_store::StoreUuid::random() {
             Ok(id) => self.node.step(read_clock(), Input::AgentPresence(Some(id.0))),
             Err(e) => self.stop_agent(&format!("cannot generate a journal id: {e}")),
@@ -72,20 +74,20 @@ impl NodeTask {
     pub(super) async fn handle_agent_exited(&mut self, connection_id: u64) {
         if self.agent.is_none() {
             tracing::info!(connection = connection_id, "this node's agent has exited");
-            self.lock_lender.reclaim_quorum_lease(&self.membership).await;
+            self.lock_server.reclaim_quorum_lease(&self.membership).await;
             self.node.step(read_clock(), Input::AgentPresence(None));
         }
     }
 
     pub(super) fn handle_journal_written(&mut self, completion: &Completion) {
-        if let Err(error) = self.journal_disk.handle_completion(completion) {
+        if let Err(error) = self.journal_store.handle_completion(completion) {
             return self.handle_journal_error(&error);
         }
         self.acknowledge_journal_writes();
     }
 
     pub(super) fn acknowledge_journal_writes(&mut self) {
-        while let Some(ack) = self.journal_disk.poll_ack() {
+        while let Some(ack) = self.journal_store.poll_ack() {
             self.send_to_agent(NodeToAgent::WriteDurable {
                 write_id: ack.write_id,
                 last_record: ack.last_record,
@@ -96,7 +98,7 @@ impl NodeTask {
     /// Stops the local agent. Other nodes still have the journal, but this agent could no longer
     /// know which writes are durable (R6).
     pub(super) fn handle_journal_error(&mut self, error: &JournalStoreError) {
-        self.journal_disk.close_after_failure();
+        self.journal_store.close_after_failure();
         self.disk_retry_at = read_clock().monotonic + DISK_RETRY_DELAY;
         self.raise_alarm(format!(
             "the journal of the site's agent cannot be saved on this node: {error}"
@@ -107,16 +109,17 @@ impl NodeTask {
     /// Rewrites the journal and the CIB after a failure, so that the node recovers once a full disk
     /// has free space.
     pub(super) fn retry_failed_writes(&mut self) {
-        // Rewriting the journal now would duplicate the records that are queued behind the CIB
-        // write.
+        // No retry happens during a CIB write. Journal writes may be queued behind it, and
+        // rewriting the whole journal now would store their records twice.
         if self.cib_writer.is_writing()
-            || !(self.journal_disk.is_broken() || self.cib_write_failed)
+            || !(self.journal_store.is_broken() || self.cib_write_failed)
             || read_clock().monotonic < self.disk_retry_at
         {
             return;
         }
         self.disk_retry_at = read_clock().monotonic + DISK_RETRY_DELAY;
-        if self.journal_disk.is_broken() && self.journal_disk.repair(self.node.journal()).is_ok() {
+        if self.journal_store.is_broken() && self.journal_store.repair(self.node.journal()).is_ok()
+        {
             tracing::info!("local copy of the site's journal repaired");
         }
         if self.cib_write_failed {

@@ -9,10 +9,12 @@ use super::NodeTask;
 use crate::findings::{BOOT_ATTR, transient_attributes};
 
 impl NodeTask {
-    /// Returns `None` if no fence device needs the attribute.
+    /// Returns the value of this node's `BOOT_ATTR`, or `None` if the boot id is unknown or neither
+    /// SBD nor crash dumps are in use.
     pub(super) fn boot_attribute(&self) -> Option<String> {
         let id_only = BootInfo { id: self.boot.id.clone(), ..BootInfo::default() };
-        // With an SBD device, peers also need to know that a node does not run SBD.
+        // With an SBD device, even a bare boot id is published, because it tells the peers that
+        // this node does not run SBD.
         let has_sbd_device =
             self.fencer.iter().flat_map(|current| &current.devices).any(Device::is_sbd);
         ((has_sbd_device || self.boot != id_only) && !id_only.id.is_empty())
@@ -23,7 +25,7 @@ impl NodeTask {
         for node in &self.settings.nodes {
             let is_present = view.members.iter().any(|member| member.node.0 == node.id);
             let stayed = view.transitional_members.iter().any(|id| id.0 == node.id);
-            let new_ring = self.view.as_ref().is_none_or(|before| before.ring != view.ring);
+            let new_ring = self.ring_view.as_ref().is_none_or(|before| before.ring != view.ring);
             self.members.update(&node.name, |member| {
                 let lost = view.quorum.quorate && !is_present;
                 member.is_in_ring = is_present;
@@ -36,8 +38,9 @@ impl NodeTask {
         }
     }
 
-    /// A node's attributes are cleared when it leaves, rejoins or is fenced, which also clears its
-    /// boot record here.
+    /// Copies each node's `BOOT_ATTR` from the CIB into the state that the fencer reads. The CIB
+    /// drops the attribute when the node leaves, rejoins or is fenced, so an outdated boot is
+    /// forgotten here too.
     pub(super) fn read_boot_attributes(&self) {
         for node in &self.settings.nodes {
             let published = transient_attributes(self.node.cib(), &node.name);

@@ -9,7 +9,7 @@ use tierce_scheduler::{Operation, OperationResult, Task as OperationTask};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
-use super::{NodeTask, RecurringKey, TaskOutcome, read_clock};
+use super::{BackgroundTaskOutcome, NodeTask, RecurringOperationKey, read_clock};
 use crate::guard::{ArmError, ArmReceiver, GuardHandle};
 use crate::{actions, ticket_resources};
 
@@ -18,16 +18,18 @@ impl NodeTask {
         match command {
             NodeCommand::Operation(operation) => self.start_operation(call, Arc::new(*operation)),
             NodeCommand::CancelRecurring { rsc, task, interval_ms: interval } => {
-                if let Some(task) =
-                    self.recurring_tasks.remove(&RecurringKey { rsc, task, interval_ms: interval })
-                {
+                if let Some(task) = self.recurring_tasks.remove(&RecurringOperationKey {
+                    rsc,
+                    task,
+                    interval_ms: interval,
+                }) {
                     task.abort();
                 }
                 self.complete_command(call, true);
             }
             NodeCommand::Interrupt { call } => {
                 if let Some(rsc) = self.in_flight.cancel(call) {
-                    self.resource_agents.executor.cancel_actions(rsc);
+                    self.action_executor.executor.cancel_actions(rsc);
                 }
             }
             NodeCommand::Leave => {
@@ -38,7 +40,8 @@ impl NodeTask {
     }
 
     pub(super) fn complete_command(&mut self, call: u64, ok: bool) {
-        self.background_tasks.spawn(async move { TaskOutcome::CommandFinished { call, ok } });
+        self.background_tasks
+            .spawn(async move { BackgroundTaskOutcome::CommandFinished { call, ok } });
     }
 
     fn start_operation(&mut self, call: u64, operation: Arc<Operation>) {
@@ -57,9 +60,9 @@ impl NodeTask {
         }
         let mut slot = self.in_flight.register(call, &record.rsc, record.task);
         if record.class == "stonith" {
-            return self.run_device_operation(call, &operation);
+            return self.run_fence_device_operation(call, &operation);
         }
-        let key = RecurringKey {
+        let key = RecurringOperationKey {
             rsc: record.rsc.clone(),
             task: record.task.to_string(),
             interval_ms: record.interval_ms,
@@ -71,47 +74,59 @@ impl NodeTask {
         let leases = self.node.held_leases().into_iter();
         let leases: Vec<HeldLease> =
             leases.filter(|h| operation.required_tickets.contains(&h.ticket)).collect();
-        self.running.record_scheduled(&operation, !leases.is_empty());
+        self.running_resources.record_scheduled(&operation, !leases.is_empty());
         let deadline = leases.iter().map(|h| h.stop_at).min();
         let (agents, arming) =
-            (self.resource_agents.with_tickets(&leases), self.arm_guard(&operation, leases));
+            (self.action_executor.with_tickets(&leases), self.arm_guard(&operation, leases));
         let runtime_dir = self.settings.runtime_dir();
         self.background_tasks.spawn(async move {
-            let not_started = |reason: String| actions::build_result(1, None, reason, Duration::ZERO);
-            let has_expired = || deadline.is_some_and(|deadline| deadline <= read_clock().monotonic);
+            let not_started =
+                |reason: String| actions::build_operation_result(1, None, reason, Duration::ZERO);
+            let has_expired =
+                || deadline.is_some_and(|deadline| deadline <= read_clock().monotonic);
             slot.wait_for_predecessors().await;
             let (was_recorded, mut disarmed) = (!arming.is_empty(), false);
             for arming in arming {
                 let arming = tokio::select! {
-                    () = slot.cancelled() => return TaskOutcome::CommandFinished { call, ok: false },
+                    () = slot.cancelled() => {
+                        return BackgroundTaskOutcome::CommandFinished { call, ok: false };
+                    }
                     arming = arming => arming,
                 };
-                let guard_exited = |_| Err(ArmError::GuardUnavailable("the guard has \
-                     exited".to_owned()));
+                let guard_exited =
+                    |_| Err(ArmError::GuardUnavailable("the guard has exited".to_owned()));
                 match arming.unwrap_or_else(guard_exited) {
                     Err(ArmError::Disarmed) => disarmed = true,
                     Err(reason) if !has_expired() => {
-                        let reason = format!("the resource would run without the node's guard: \
-                             {reason}");
-                        return TaskOutcome::OperationFinished { call, result: not_started(reason) };
+                        let reason =
+                            format!("the resource would run without the node's guard: {reason}");
+                        return BackgroundTaskOutcome::OperationFinished {
+                            call,
+                            result: not_started(reason),
+                        };
                     }
                     _ => {}
                 }
             }
-            // A stop that finished after this command arrived has removed the record. Without the
-            // record, the guard would not find the resource. The coordinator schedules the start
-            // again.
+            // A stop that finished in the meantime may have removed the resource's record. The
+            // operation must not run then, because the guard would not find the resource. The
+            // coordinator will schedule it again.
             disarmed |=
                 was_recorded && !agents.executor.records().is_under_ticket(&operation.record.rsc);
             if has_expired() || disarmed {
-                let reason = "the ticket expired or was released before the operation \
-                     started".to_owned();
-                let result = OperationResult { exempt_from_fail_count: true, ..not_started(reason) };
-                return TaskOutcome::OperationFinished { call, result };
+                let reason =
+                    "the ticket expired or was released before the operation started".to_owned();
+                let result =
+                    OperationResult { exempt_from_fail_count: true, ..not_started(reason) };
+                return BackgroundTaskOutcome::OperationFinished { call, result };
             }
-            match ticket_resources::run_operation(&runtime_dir, &agents, &operation, || slot.is_cancelled()).await {
-                Some(result) => TaskOutcome::ResourceAgentRan { call, operation, result },
-                None => TaskOutcome::CommandFinished { call, ok: false },
+            match ticket_resources::run_operation(&runtime_dir, &agents, &operation, || {
+                slot.is_cancelled()
+            })
+            .await
+            {
+                Some(result) => BackgroundTaskOutcome::ResourceAgentRan { call, operation, result },
+                None => BackgroundTaskOutcome::CommandFinished { call, ok: false },
             }
         });
     }
@@ -127,13 +142,14 @@ impl NodeTask {
     /// Clears the history of these resources on this node, so that they are reprobed and no failure
     /// is counted.
     pub(super) fn handle_stopped_by_guard(&mut self, mut resources: Vec<String>) {
-        // A resource that has a record again was restarted after the guard stopped it.
-        resources.retain(|rsc| !self.resource_agents.executor.records().is_under_ticket(rsc));
+        // Skip a resource that is recorded under a ticket again, because it has been restarted
+        // since the guard stopped it.
+        resources.retain(|rsc| !self.action_executor.executor.records().is_under_ticket(rsc));
         let mut changes = Vec::new();
         for rsc in resources {
             self.raise_alarm(format!("the guard has stopped {rsc}: its lease ran out"));
             self.cancel_recurring(&rsc);
-            self.running.remove(&rsc);
+            self.running_resources.remove(&rsc);
             changes.push(StatusChange::DeleteHistory {
                 node: self.settings.node.clone(),
                 instance: rsc.clone(),
@@ -141,7 +157,7 @@ impl NodeTask {
             });
         }
         self.guard.iter_mut().for_each(GuardHandle::disarm_unused_tickets);
-        self.submit_status(changes);
+        self.submit_status_changes(changes);
     }
 
     /// Records an operation that starts under tickets, and arms the guard before it begins.
@@ -151,10 +167,10 @@ impl NodeTask {
             return Vec::new();
         }
         if let Err(e) = self
-            .resource_agents
+            .action_executor
             .executor
             .records()
-            .assign_tickets(&self.running.pending_record(operation))
+            .assign_tickets(&self.running_resources.pending_record(operation))
         {
             let (sender, receiver) = oneshot::channel();
             let _ = sender.send(Err(ArmError::RecordWriteFailed(e)));
@@ -165,16 +181,16 @@ impl NodeTask {
 
     pub(super) fn spawn_recurring(
         &mut self,
-        key: RecurringKey,
+        key: RecurringOperationKey,
         operation: &Arc<Operation>,
         last_rc: i32,
     ) {
-        let (agents, operation) = (self.resource_agents.clone(), Arc::clone(operation));
+        let (agents, operation) = (self.action_executor.clone(), Arc::clone(operation));
         let task_key = key.clone();
         let task = self.background_tasks.spawn(async move {
             let result =
                 actions::repeat_until_changed(agents, Arc::clone(&operation), last_rc).await;
-            TaskOutcome::MonitorChanged { key: task_key, operation, result }
+            BackgroundTaskOutcome::MonitorChanged { key: task_key, operation, result }
         });
         if let Some(previous) = self.recurring_tasks.insert(key, task) {
             previous.abort();

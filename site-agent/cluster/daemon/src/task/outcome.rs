@@ -9,13 +9,13 @@ use tierce_scheduler::history::StatusChange;
 use tierce_scheduler::{Operation, OperationResult, Task as OperationTask};
 use tokio::sync::oneshot;
 
-use super::{NodeTask, RecurringKey, read_clock};
+use super::{NodeTask, RecurringOperationKey, read_clock};
 use crate::error::NodeError;
 use crate::guard::GuardHandle;
-use crate::handle::Ack;
+use crate::handle::AckSender;
 use crate::view::{FenceTestResult, FencingView};
 
-pub(super) enum TaskOutcome {
+pub(super) enum BackgroundTaskOutcome {
     ResourceAgentRan {
         call: u64,
         operation: Arc<Operation>,
@@ -35,7 +35,7 @@ pub(super) enum TaskOutcome {
         record: FencingView,
     },
     MonitorChanged {
-        key: RecurringKey,
+        key: RecurringOperationKey,
         operation: Arc<Operation>,
         result: OperationResult,
     },
@@ -48,7 +48,8 @@ pub(super) enum TaskOutcome {
         results: Vec<FenceTestResult>,
         reply: oneshot::Sender<Vec<FenceTestResult>>,
     },
-    /// Each probe comes with its OCF exit code.
+    /// The search for manually started resources has ended. `probe_results` pairs each probe's OCF
+    /// exit code with the probe.
     StraySearchFinished {
         probe_results: Vec<(i32, Operation)>,
         elapsed: Duration,
@@ -61,7 +62,7 @@ pub(super) enum TaskOutcome {
     ConfirmationChecked {
         record: FencingView,
         verdict: Result<(), NodeError>,
-        reply: Ack,
+        reply: AckSender,
     },
 }
 
@@ -92,24 +93,27 @@ impl NodeTask {
         }
     }
 
-    pub(super) fn handle_task_outcome(&mut self, outcome: TaskOutcome) {
+    pub(super) fn handle_task_outcome(&mut self, outcome: BackgroundTaskOutcome) {
         let input = match outcome {
-            TaskOutcome::ResourceAgentRan { call, operation, result } => {
+            BackgroundTaskOutcome::ResourceAgentRan { call, operation, result } => {
                 let (rsc, task) = (&operation.record.rsc, operation.record.task);
                 if task == OperationTask::Monitor && result.rc != operation.record.target_rc {
                     self.log_monitor_change(&operation, &result);
                 }
-                let has_tickets = self.running.has_tickets(rsc);
-                self.running.record_result(&operation, result.rc);
+                let has_tickets = self.running_resources.has_tickets(rsc);
+                self.running_resources.record_result(&operation, result.rc);
                 if has_tickets && result.rc == 0 {
                     if matches!(task, OperationTask::Stop | OperationTask::Demote) {
-                        self.resource_agents.executor.records().remove(rsc, true);
+                        self.action_executor.executor.records().remove(rsc, true);
                     }
                     self.guard.iter_mut().for_each(GuardHandle::disarm_unused_tickets);
                 }
-                return self.handle_task_outcome(TaskOutcome::OperationFinished { call, result });
+                return self.handle_task_outcome(BackgroundTaskOutcome::OperationFinished {
+                    call,
+                    result,
+                });
             }
-            TaskOutcome::OperationFinished { call, result } => {
+            BackgroundTaskOutcome::OperationFinished { call, result } => {
                 self.alerts.finish_operation(call, Some(&result));
                 let ended = self.in_flight.remove(call);
                 if let Some((rsc, task)) = &ended {
@@ -122,43 +126,43 @@ impl NodeTask {
                 }
                 Input::OperationFinished { call, result }
             }
-            TaskOutcome::CommandFinished { call, ok } => {
+            BackgroundTaskOutcome::CommandFinished { call, ok } => {
                 self.alerts.finish_operation(call, None);
                 self.in_flight.remove(call);
                 Input::CommandFinished { call, succeeded: ok }
             }
-            TaskOutcome::FencingFinished { call, ok, record } => {
+            BackgroundTaskOutcome::FencingFinished { call, ok, record } => {
                 self.fencing_targets.remove(&call);
                 self.fencing_counts.record(ok);
-                self.submit_status(vec![record.to_change(Some(call))]);
+                self.submit_status_changes(vec![record.to_status_change(Some(call))]);
                 Input::CommandFinished { call, succeeded: ok }
             }
-            TaskOutcome::DeviceChecked { device, interval, failure } => {
+            BackgroundTaskOutcome::DeviceChecked { device, interval, failure } => {
                 return self.handle_device_checked(device, interval, failure);
             }
-            TaskOutcome::DevicesTested { results, reply } => {
-                self.record_device_tests(&results);
+            BackgroundTaskOutcome::DevicesTested { results, reply } => {
+                self.record_fence_device_tests(&results);
                 return drop(reply.send(results));
             }
-            TaskOutcome::StraySearchFinished { probe_results, elapsed: took } => {
+            BackgroundTaskOutcome::StraySearchFinished { probe_results, elapsed: took } => {
                 return self.handle_stray_results(probe_results, took);
             }
-            TaskOutcome::AgentExited { .. } => return, // handled by the event loop
-            TaskOutcome::ConfirmationChecked { record: confirmation, verdict, reply } => {
+            BackgroundTaskOutcome::AgentExited { .. } => return, // handled by the event loop
+            BackgroundTaskOutcome::ConfirmationChecked { record: confirmation, verdict, reply } => {
                 if let Err(error) = verdict {
                     return drop(reply.send(Err(error)));
                 }
                 let request_id = self.register_request(Some(reply));
                 self.cib_writer.durable_requests.insert(request_id);
                 let changes = vec![
-                    confirmation.to_change(None),
+                    confirmation.to_status_change(None),
                     StatusChange::Fenced { node: confirmation.target },
                 ];
                 Input::UpdateStatus { request_id, changes }
             }
-            TaskOutcome::MonitorChanged { key, operation, result } => {
+            BackgroundTaskOutcome::MonitorChanged { key, operation, result } => {
                 self.log_monitor_change(&operation, &result);
-                self.running.record_result(&operation, result.rc);
+                self.running_resources.record_result(&operation, result.rc);
                 self.alerts.report_operation_result(&operation, &result);
                 // Keep monitoring, because the result may change again.
                 self.spawn_recurring(key, &operation, result.rc);

@@ -1,4 +1,6 @@
-//! Checks the resources of the CIB against this node's settings and observations (C5).
+//! Checks that each resource in the CIB is contained, or has another safeguard against outliving
+//! its lease (C5). The check uses this node's settings and what it observes of the running
+//! resources.
 
 use tierce_cib::patch::apply;
 use tierce_cib::version::Version;
@@ -32,8 +34,8 @@ impl NodeTask {
         assess_protection(cib, ClusterManager::Tierce, &self.settings.ticket_policies)
     }
 
-    /// Lists the protection regressions and new warnings of `new`, relative to the live
-    /// configuration.
+    /// Lists the resources that would lose their protection, and the warnings that would arise, if
+    /// `new` replaced the current configuration.
     pub(super) fn protection_consequences(&self, new: &Document) -> Vec<Consequence> {
         let mut consequences = Vec::new();
         for (old, new) in
@@ -58,8 +60,8 @@ impl NodeTask {
         }
     }
 
-    /// Runs `check_push` on the patched CIB. A patch that does not apply passes, because the
-    /// coordinator refuses it.
+    /// Runs `check_push` on the CIB that the patchset in `text` would produce. Returns `Ok` if the
+    /// patchset does not apply, because the coordinator rejects it later anyway.
     pub(super) fn check_patch(&self, text: &str) -> Result<(), ChangeError> {
         let new = Document::parse(text).ok().and_then(|patch| apply(self.node.cib(), &patch).ok());
         new.map_or(Ok(()), |new| self.check_push(&new))
@@ -68,7 +70,7 @@ impl NodeTask {
     /// The node attributes that tell the scheduler which units need more than its default timeout.
     pub(super) fn unit_timeout_attributes(&self) -> Vec<(String, String)> {
         let attribute = |spec: &ResourceSpec, action: Action| {
-            let timeout = self.resource_agents.executor.unit_action_timeout(spec, action)?;
+            let timeout = self.action_executor.executor.unit_action_timeout(spec, action)?;
             let name = format!("{TIMEOUT_ATTRIBUTE_PREFIX}{action}-{}", spec.id);
             (timeout > SERVICE_TIMEOUT).then(|| (name, timeout.as_millis().to_string()))
         };
@@ -76,8 +78,8 @@ impl NodeTask {
         self.health.protection.systemd_units.iter().flat_map(start_and_stop).flatten().collect()
     }
 
-    /// Reports uncontained resources, the guard's last resort and missing BPF support to the active
-    /// agent.
+    /// Returns the node attributes through which the active agent learns of this node's uncontained
+    /// resources, its guard's last resort and missing BPF support.
     pub(super) fn protection_attributes(&mut self) -> Vec<(String, String)> {
         let cib = self.node.cib();
         let epochs = Version::from_element(cib.root())
@@ -93,20 +95,22 @@ impl NodeTask {
             };
         }
         let cache = &self.health.protection;
-        let registry = Registry::new(&self.resource_agents.executor.settings().owner);
-        // If systemd did not respond after the start, the guard does not assume that the resource
-        // is contained.
+        let registry = Registry::new(&self.action_executor.executor.settings().owner);
+        // A resource is registered as uncontained if systemd did not respond to the check after its
+        // start. The guard goes by that entry, so the resource is reported as uncontained too.
         let is_unverified = |id: &str| {
             !self.in_flight.has_activation(id)
                 && matches!(registry.load_member(id), Ok(Some(member)) if !member.is_contained)
         };
         let escaped = cache.contained_resources.iter().filter_map(|spec| {
-            // Prefer the declaration with which the resource started, because the guard uses that
-            // one.
-            let started =
-                self.running.find_record(&spec.id).and_then(|record| record.to_spec().ok());
+            // For a running resource, use its definition from the time of its start rather than the
+            // current one in the CIB, because the guard does the same.
+            let started = self
+                .running_resources
+                .find_record(&spec.id)
+                .and_then(|record| record.to_spec().ok());
             let observed =
-                self.resource_agents.executor.containment(started.as_ref().unwrap_or(spec));
+                self.action_executor.executor.containment(started.as_ref().unwrap_or(spec));
             let reason = match observed {
                 Containment::Uncontained(reason) => reason,
                 Containment::Assumed if is_unverified(&spec.id) => UncontainedReason::Adopted,

@@ -3,19 +3,19 @@
 use tierce_cib::version::Version;
 use tierce_cib::xml::Document;
 use tierce_coordinator::{Input, Role};
-use tierce_fencing::Action as Power;
+use tierce_fencing::Action as FenceAction;
 
-use super::{NodeTask, TaskOutcome, read_clock};
+use super::{BackgroundTaskOutcome, NodeTask, read_clock};
 use crate::agent::{self, AgentToNode};
-use crate::handle::{Ack, NodeCommand};
+use crate::handle::{AckSender, NodeCommand};
 use crate::request::{NodeState, TicketUse};
 use crate::view::FencingView;
 use crate::view::NodeRole;
 
 impl NodeTask {
-    pub(super) fn request(&mut self, ask: NodeCommand) {
+    pub(super) fn handle_command(&mut self, command: NodeCommand) {
         // Send errors are ignored: they only mean that the caller has stopped waiting.
-        match ask {
+        match command {
             // The event loop handles these requests itself, because they are asynchronous.
             NodeCommand::GetMembership(_)
             | NodeCommand::AgentConnected(..)
@@ -43,7 +43,7 @@ impl NodeTask {
                 self.submit_request(reply, |id| Input::UpdateStatus { request_id: id, changes });
             }
             NodeCommand::HoldTicket(held, reply) => {
-                self.submit_request(reply, |id| Input::HoldTicket { request_id: id, lease: held })
+                self.submit_request(reply, |id| Input::HoldTicket { request_id: id, lease: held });
             }
             NodeCommand::ExtendLeases(leases) => {
                 for lease in leases {
@@ -87,7 +87,8 @@ impl NodeTask {
                 }
             }
             NodeCommand::AgentDisconnected(id) => {
-                // The next agent has already connected, which proves that this one is dead.
+                // If a newer agent has connected, this one is known to have exited, so there is
+                // nothing to wait for.
                 if self.agent.as_ref().is_some_and(|agent| agent.id != id) {
                     return;
                 }
@@ -96,7 +97,7 @@ impl NodeTask {
                     (self.settings.control_socket.clone(), self.agent_lease_bound);
                 self.background_tasks.spawn(async move {
                     agent::wait_for_agent_exit(&socket, lease_bound).await;
-                    TaskOutcome::AgentExited { connection_id: id }
+                    BackgroundTaskOutcome::AgentExited { connection_id: id }
                 });
             }
             NodeCommand::FenceNode(node, reply) => {
@@ -106,7 +107,7 @@ impl NodeTask {
                 // The scheduler never fences a node that is already down, so power-cycle it
                 // directly.
                 if crate::findings::is_confirmed_down(self.node.cib(), &node) {
-                    return self.switch_power(&node, Power::Reboot, reply);
+                    return self.switch_power(&node, FenceAction::Reboot, reply);
                 }
                 self.submit_request(reply, |id| Input::RequestFencing { request_id: id, node });
             }
@@ -126,19 +127,21 @@ impl NodeTask {
                 self.node.step(read_clock(), Input::DiscardJournal { request_id: id });
             }
             NodeCommand::Leave(reply) => self.start_shutdown(reply),
-            NodeCommand::PowerOnNode(node, reply) => self.switch_power(&node, Power::On, reply),
-            NodeCommand::TestFenceDevices(reply) => self.start_device_tests(reply),
+            NodeCommand::PowerOnNode(node, reply) => {
+                self.switch_power(&node, FenceAction::On, reply);
+            }
+            NodeCommand::TestFenceDevices(reply) => self.start_fence_device_tests(reply),
             NodeCommand::ReportStopped(resources) => self.handle_stopped_by_guard(resources),
         }
     }
 
     /// Builds the input with a new request id. The node's response goes to `reply`.
-    fn submit_request(&mut self, reply: Ack, input: impl FnOnce(u64) -> Input) {
+    fn submit_request(&mut self, reply: AckSender, input: impl FnOnce(u64) -> Input) {
         let request_id = self.register_request(Some(reply));
         self.node.step(read_clock(), input(request_id));
     }
 
-    fn patch_cib(&mut self, text: String, reply: Ack) {
+    fn patch_cib(&mut self, text: String, reply: AckSender) {
         if let Err(refusal) = self.check_patch(&text) {
             return drop(reply.send(Err(refusal.into())));
         }
@@ -147,7 +150,7 @@ impl NodeTask {
         self.node.step(read_clock(), Input::Patch { request_id, patchset: text });
     }
 
-    fn push_cib(&mut self, new: Box<Document>, force: bool, reply: Ack) {
+    fn push_cib(&mut self, new: Box<Document>, force: bool, reply: AckSender) {
         if let Err(refusal) = self.check_push(&new) {
             return drop(reply.send(Err(refusal.into())));
         }
@@ -161,7 +164,7 @@ impl NodeTask {
             let node = self.settings.nodes.iter().find(|node| node.id == id);
             node.map_or_else(|| id.to_string(), |node| node.name.clone())
         };
-        let view = self.view.as_ref();
+        let view = self.ring_view.as_ref();
         let role = self.node.role();
         NodeState {
             node: self.settings.node.clone(),

@@ -12,13 +12,13 @@ use super::{ConfiguredFencer, NodeTask};
 use crate::findings::{RESET_REQUEST_ATTR, transient_attributes};
 
 impl NodeTask {
-    /// Runs several times a second on a node with SBD. If the reports stall, the guard stops
-    /// feeding the watchdog.
+    /// Sends this node's quorum state to the guard, several times a second on a node with SBD. The
+    /// guard relies on these reports to decide whether to keep feeding the watchdog.
     pub(super) async fn report_quorum_to_guard(&mut self) {
         let queried_at = boottime_now();
         let view = self.membership.status().await.ok().filter(|status| status.quorate);
-        // With `two-node`, each node is quorate alone, so quorum does not prove that the peer has
-        // lost it.
+        // The guard needs to know that no other ring has quorum. With `two-node`, each node is
+        // quorate alone, so that is certain only while both are in this ring.
         let exclusive = |view: &tierce_ring::View| {
             view.quorum.reason != QuorumReason::TwoNode
                 || view.members.len() == self.settings.nodes.len()
@@ -30,7 +30,8 @@ impl NodeTask {
                 Some(SbdRingReport::ResetRequested)
             }
             Some(true) => Some(SbdRingReport::Quorate(queried_at)),
-            // The node still runs resources, so the guard must not exit.
+            // The peer may be quorate too, so the report carries time zero and vouches for nothing.
+            // It is still sent, because the guard must not exit while this node runs resources.
             Some(false) => Some(SbdRingReport::Quorate(BootTime(0))),
             None => None,
         };
@@ -42,8 +43,8 @@ impl NodeTask {
         }
     }
 
-    /// Returns one entry for each fencing level: the SBD device that could not prove the fencing,
-    /// with the reason.
+    /// Returns one entry for each fencing level of `node`: an SBD device of that level that could
+    /// not prove a fencing, with the reason, or `None` if there is no such device.
     pub(super) fn sbd_obstacles(&self, node: &str) -> Vec<Option<(&str, SbdObstacle)>> {
         let Some(ConfiguredFencer { fencer, devices, .. }) = &self.fencer else {
             return Vec::new();
@@ -66,10 +67,10 @@ impl NodeTask {
         if let Some((device, obstacle)) = members.clone().find_map(first_obstacle) {
             let nodes: Vec<_> =
                 members.filter(|node| first_obstacle(node) == Some((device, obstacle))).collect();
-            let (nodes, next) = (nodes.join(", "), obstacle.remedy(device));
+            let (nodes, remedy) = (nodes.join(", "), obstacle.remedy(device));
             return Some(Finding::site_fault(
                 format!("{device} cannot fence {nodes}: {obstacle}"),
-                next,
+                remedy,
             ));
         }
         let devices = &self.fencer.as_ref()?.devices;
@@ -103,7 +104,7 @@ impl NodeTask {
         let changes: Vec<StatusChange> =
             self.settings.nodes.iter().filter_map(reset_request).collect();
         if !changes.is_empty() {
-            self.submit_status(changes);
+            self.submit_status_changes(changes);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! A node leaves in two steps: it hands the site's agent over, then it stops its resources.
 //!
-//! A ring delivers nothing while it changes. If both steps ran at once, the next agent would wait
-//! for the new ring while the lease runs out.
+//! The order matters, because the node's departure changes the ring, and a changing ring delivers
+//! no messages. A hand-over during that time would stall while the site's lease runs out.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub(super) struct ShutdownState {
 impl NodeTask {
     pub(super) fn start_shutdown(&mut self, notify: oneshot::Sender<()>) {
         if let Some(fencing) = FencingView::latest_in_effect(self.node.cib(), &self.settings.node) {
-            self.submit_status(vec![fencing.into_rejoin_marker()]);
+            self.submit_status_changes(vec![fencing.into_rejoin_marker()]);
         }
         let now = read_clock().monotonic;
         // A service manager stops the agent first, so the hand-over may already be in progress.
@@ -61,7 +61,11 @@ impl NodeTask {
             shutdown.handover_deadline = None;
             let (node, name) = (self.settings.node.clone(), "shutdown".to_owned());
             let value = Some(now.wall.epoch_seconds().to_string());
-            self.submit_status(vec![StatusChange::TransientAttribute { node, name, value }]);
+            self.submit_status_changes(vec![StatusChange::TransientAttribute {
+                node,
+                name,
+                value,
+            }]);
         }
         if should_stop_agent && self.agent.is_some() {
             self.stop_agent("this node leaves the site");

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use super::{
     CibWriter, CrashDumpState, HealthState, InFlightOperations, NodeTask, RunningResources,
-    StraySearch,
+    StrayResourceSearch,
 };
 use crate::actions::ActionExecutor;
 use crate::agent;
@@ -58,8 +58,9 @@ impl NodeHandle {
         }
         let watchdog = guard.as_ref().and_then(GuardHandle::sbd_watchdog);
         let (journal_tx, journal_rx) = mpsc::channel(MAX_PENDING_WRITES);
-        let (disk, journal) = JournalStore::open(&settings.state_dir, &settings.node, journal_tx)
-            .map_err(NodeRuntimeError::Journal)?;
+        let (journal_store, journal) =
+            JournalStore::open(&settings.state_dir, &settings.node, journal_tx)
+                .map_err(NodeRuntimeError::Journal)?;
         let config = settings.membership_settings()?;
         agent::wait_for_agent_exit(&settings.control_socket, config.ring.timing.vote_binding())
             .await;
@@ -70,13 +71,13 @@ impl NodeHandle {
         let node = Node::new(settings.node_id()?, &settings.node, stored);
         let membership = Arc::new(Membership::start(config, node.encode_card())?);
         let events = membership.subscribe().await?;
-        let lender =
+        let lock_server =
             LockServerHandle::start(settings, settings.node_id()?, Arc::clone(&membership)).await;
         let (request_tx, request_rx) = mpsc::channel(MAX_PENDING_REQUESTS);
         let task = NodeTask {
             alerts: AlertDispatcher::new(&settings.node, settings.node_id()?.0, node.cib()),
             node,
-            journal_disk: disk,
+            journal_store,
             agent: None,
             guard,
             kernel_leases: kernel,
@@ -84,23 +85,23 @@ impl NodeHandle {
             settings: settings.clone(),
             agent_lease_bound,
             membership,
-            lock_lender: lender.map_err(NodeRuntimeError::LockSocket)?,
+            lock_server: lock_server.map_err(NodeRuntimeError::LockSocket)?,
             cib_writer: CibWriter::new(store),
             reconciler: tierce_reconciler::Reconciler::new(&agents.executor),
-            units_stale: true,
-            running: RunningResources::from_records(&agents.executor.records()),
-            resource_agents: agents,
+            reconciler_units_stale: true,
+            running_resources: RunningResources::from_records(&agents.executor.records()),
+            action_executor: agents,
             fencer: None,
             fence_devices_stale: true,
             started_fence_devices: BTreeSet::new(),
             background_tasks: JoinSet::new(),
             recurring_tasks: BTreeMap::new(),
             in_flight: InFlightOperations::default(),
-            stray_search: StraySearch::default(),
+            stray_search: StrayResourceSearch::default(),
             submission_tags: BTreeMap::new(),
             pending_requests: BTreeMap::new(),
             last_request_id: 0,
-            view: None,
+            ring_view: None,
             alarms: Vec::new(),
             fencing_counts: FencingCounts::default(),
             cib_write_failed: false,
@@ -118,8 +119,9 @@ impl NodeHandle {
     }
 }
 
-/// Version 0.0.0 makes this CIB older than any other. Its default stickiness of 1, as set by pcs,
-/// keeps running resources from moving merely for balance.
+/// Builds the CIB of a node that has none stored. Its version is 0.0.0, so that any peer's CIB
+/// replaces it. Like pcs, it sets a default stickiness of 1, so that running resources do not move
+/// merely to balance the load.
 fn empty_cib() -> Document {
     let mut doc = Document::new("cib");
     let root = doc.root().node_id();

@@ -15,16 +15,16 @@ use tierce_scheduler::history::StatusChange;
 use tierce_scheduler::{JobKind, Operation, PreparedCluster, Task as OperationTask};
 use tokio::task::{AbortHandle, spawn_blocking};
 
-use super::{NodeTask, TaskOutcome, read_clock};
+use super::{BackgroundTaskOutcome, NodeTask, read_clock};
 use crate::actions;
 use crate::limits::STRAY_SCAN_INTERVAL;
 
 /// The OCF codes of a probe that finds its resource: running, promoted, or one of these degraded.
 const RUNNING_EXIT_CODES: [i32; 4] = [0, 8, 190, 191];
-const NOT_RUNNING: i32 = 7;
+const OCF_NOT_RUNNING: i32 = 7;
 
 #[derive(Default)]
-pub(super) struct StraySearch {
+pub(super) struct StrayResourceSearch {
     task: Option<AbortHandle>,
     next_run_at: Duration,
     /// Strays that have not been seen stopped since their alarm. A resource agent that always
@@ -32,13 +32,15 @@ pub(super) struct StraySearch {
     reported: BTreeSet<String>,
 }
 
-impl StraySearch {
-    /// Called after a configuration change, which may mark the end of manual maintenance.
+impl StrayResourceSearch {
+    /// Makes the next search due at once. Called after a configuration change, because that may end
+    /// a maintenance in which somebody started resources by hand.
     pub(super) fn schedule_now(&mut self) {
         self.next_run_at = Duration::ZERO;
     }
 
-    /// Called before each operation, so that none waits behind a probe of the search.
+    /// Aborts a running search. Called before each operation, so that the operation does not queue
+    /// behind the search's probes.
     pub(super) fn abort(&mut self) {
         self.task.take().iter().for_each(AbortHandle::abort);
     }
@@ -54,9 +56,11 @@ impl NodeTask {
         {
             return;
         }
-        self.stray_search.next_run_at = now.monotonic + STRAY_SCAN_INTERVAL / 5; // retry early if aborted
+        // This shorter delay applies only if the search is aborted, because a finished search
+        // sets `next_run_at` again.
+        self.stray_search.next_run_at = now.monotonic + STRAY_SCAN_INTERVAL / 5;
         let (doc, node) = (self.node.cib().clone(), self.settings.node.clone());
-        let (agents, known) = (self.resource_agents.clone(), self.running.resource_ids());
+        let (agents, known) = (self.action_executor.clone(), self.running_resources.resource_ids());
         self.stray_search.task = Some(self.background_tasks.spawn(async move {
             let (started_at, mut probe_results) = (Instant::now(), Vec::new());
             let probes = spawn_blocking(move || plan_probes(doc, &node, now.wall)).await;
@@ -65,7 +69,10 @@ impl NodeTask {
                     probe_results.push((actions::run_operation(&agents, &probe).await.rc, probe));
                 }
             }
-            TaskOutcome::StraySearchFinished { probe_results, elapsed: started_at.elapsed() }
+            BackgroundTaskOutcome::StraySearchFinished {
+                probe_results,
+                elapsed: started_at.elapsed(),
+            }
         }));
     }
 
@@ -74,18 +81,19 @@ impl NodeTask {
         probe_results: Vec<(i32, Operation)>,
         elapsed: Duration,
     ) {
-        // Limits the search to a tenth of the time on a large site.
+        // Pausing for nine times the search's duration keeps a node with many resources from
+        // spending more than a tenth of its time on searches.
         self.stray_search.next_run_at =
             read_clock().monotonic + STRAY_SCAN_INTERVAL.max(elapsed * 9);
         self.stray_search.task = None;
-        let (known, mut changes) = (self.running.resource_ids(), Vec::new());
+        let (known, mut changes) = (self.running_resources.resource_ids(), Vec::new());
         for (rc, Operation { record, .. }) in probe_results {
             let rsc = record.rsc;
-            if rc == NOT_RUNNING {
+            if rc == OCF_NOT_RUNNING {
                 self.stray_search.reported.remove(&rsc);
             } else if RUNNING_EXIT_CODES.contains(&rc)
                 && !known.contains(&rsc)
-                && !self.in_flight.has_non_monitor(&rsc)
+                && !self.in_flight.has_non_monitor_operation(&rsc)
                 && self.stray_search.reported.insert(rsc.clone())
             {
                 self.raise_alarm(format!(
@@ -99,12 +107,13 @@ impl NodeTask {
             }
         }
         if !changes.is_empty() {
-            self.submit_status(changes);
+            self.submit_status_changes(changes);
         }
     }
 }
 
-/// The probes that a node would get without a history, for the resources that need a ticket.
+/// Returns a probe on `node` for each resource that needs a ticket. To obtain them, it runs the
+/// scheduler on a CIB without the node's operation history.
 fn plan_probes(mut doc: Document, node: &str, now: Moment) -> Option<Vec<Operation>> {
     let state = doc.root().child("status")?.children().find(|s| s.attr("uname") == Some(node))?;
     doc.remove(state.child("lrm")?.node_id());

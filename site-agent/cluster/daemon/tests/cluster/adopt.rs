@@ -13,7 +13,7 @@ use tierce_rig::sites::{ClusterStack, MultiNodeRig, NODES_PER_SITE, site_machine
 
 use super::harness::has_prerequisites;
 use super::operator_commands::{fetch_cib, run_tierce};
-use super::sites::{configure_and_grant, default_plan, start_serving_with, wait_until};
+use super::sites::{configure_and_grant, default_rig_options, start_serving_with, wait_until};
 
 fn signal_program(sites: &MultiNodeRig, n: usize, program: &str, signal: Signal) {
     for (pid, name) in sites.bmc(n).lock_machine().processes() {
@@ -38,7 +38,7 @@ fn frozen_node_guard_stops_only_resources_with_ticket_constraint() {
     let resources = [dummy("tied", true), dummy("untied", true), dummy("found", false)].concat();
     let constraints = r#"<rsc_ticket id="u" rsc="untied" ticket="web" loss-policy="stop"/>"#;
     let (sites, _) =
-        start_serving_with(&default_plan(0, ClusterStack::Tierce), &resources, constraints);
+        start_serving_with(&default_rig_options(0, ClusterStack::Tierce), &resources, constraints);
     let cli = |args: &str| run_tierce(&sites, 0, args).unwrap();
     let file = |n: usize, path: &str| sites.bmc(n).lock_machine().host_path(path).unwrap();
     let state_file = |n, id: &str| file(n, &format!("/run/resource-agents/Dummy-{id}.state"));
@@ -87,7 +87,7 @@ fn scheduled_drill_runs_once_per_site_across_handover() {
     if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    let (sites, _) = start_serving_with(&default_plan(0, ClusterStack::Tierce), "", "");
+    let (sites, _) = start_serving_with(&default_rig_options(0, ClusterStack::Tierce), "", "");
     let dir = tempfile::tempdir().unwrap();
     let write_drill = |name| {
         std::fs::write(dir.path().join(name), "level = 'plan'\n[schedule]\nevery = '7d'\n")
@@ -124,7 +124,7 @@ fn kill_last_resort_terminates_daemon_on_frozen_node() {
     if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    let sites = MultiNodeRig::start(&default_plan(0, ClusterStack::Tierce)).unwrap();
+    let sites = MultiNodeRig::start(&default_rig_options(0, ClusterStack::Tierce)).unwrap();
     let script = "#!/bin/sh\ncase $1 in\n\
                   start) ln -sf /bin/sleep /run/daemon\n\
                   env -i setsid /run/daemon 1h </dev/null >/dev/null 2>&1 & touch /run/on;;\n\
@@ -159,7 +159,7 @@ fn manually_started_resource_is_stopped_at_holder_and_standby() {
     let resource = r#"<primitive id="d" class="ocf" provider="heartbeat" type="Dummy"/>"#;
     let constraint = r#"<rsc_ticket id="d-web" rsc="d" ticket="web" loss-policy="stop"/>"#;
     let (sites, _) =
-        start_serving_with(&default_plan(0, ClusterStack::Tierce), resource, constraint);
+        start_serving_with(&default_rig_options(0, ClusterStack::Tierce), resource, constraint);
     let state_file = |n: usize| {
         sites.bmc(n).lock_machine().host_path("/run/resource-agents/Dummy-d.state").unwrap()
     };

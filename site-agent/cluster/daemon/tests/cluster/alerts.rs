@@ -1,4 +1,5 @@
-//! Debian's sample alert agents, unmodified, at a site of three machines.
+//! Tests that Pacemaker's sample alert agents, as Debian ships them, work unmodified at a site of
+//! three machines.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt};
@@ -7,13 +8,13 @@ use tierce_cib::xml::Document;
 use tierce_cluster::control::query_alert_agents;
 use tierce_cluster::findings::{self, ClusterManager};
 use tierce_cluster::settings::NodeSettings;
-use tierce_rig::cluster::{BmcCluster as Machines, node_settings};
+use tierce_rig::cluster::{BmcCluster, node_settings};
 use tierce_rig::poll_until;
 use tierce_rig::sites::{self, MultiNodeOptions, MultiNodeRig, site_machines};
 use tierce_tests::wait::wait_for;
 
 use super::harness::{NODE_COUNT, TestCluster, WAIT_TIMEOUT, has_prerequisites};
-use super::sites::{default_plan, wait_until};
+use super::sites::{default_rig_options, wait_until};
 
 const SAMPLE_ALERT_AGENT: &str = "/usr/share/pacemaker/alerts/alert_file.sh.sample";
 const DUMMY_RESOURCE_XML: &str = r#"<primitive id="d" class="ocf" provider="heartbeat" type="Dummy">
@@ -56,7 +57,7 @@ fn alert_agents_run_as_hacluster_and_hung_agent_blocks_no_other() {
     script("sendmail", "cat >>${0%/*}/mail");
     let section = ALERTS_XML.replace("SAMPLES", "/usr/share/pacemaker/alerts");
     let section = Document::parse(section.replace("DIR", dir.to_str().unwrap())).unwrap();
-    // The wrong user makes the first fencing fail.
+    // The fence devices get a wrong user name, so that fencing fails until the test corrects it.
     let devices =
         cluster.machines.fence_devices_xml("fence_ipmilan").replace("ipmiusr", "stranger");
     let elements = Document::parse(format!("<all>{DUMMY_RESOURCE_XML}{devices}</all>")).unwrap();
@@ -83,18 +84,18 @@ fn alert_agents_run_as_hacluster_and_hung_agent_blocks_no_other() {
     assert_eq!(fs::metadata(dir.join("file")).unwrap().uid(), hacluster.uid.as_raw());
     let inject_failure =
         |n: &usize| fs::remove_file(file(*n, "/run/resource-agents/Dummy-d.state")).is_ok();
-    let host = Machines::node_name(wait_for("a node fails the resource", WAIT_TIMEOUT, || {
+    let host = BmcCluster::node_name(wait_for("a node fails the resource", WAIT_TIMEOUT, || {
         (0..NODE_COUNT).find(inject_failure)
     }));
     wait_for_text("file", &format!("'monitor (1000)' for 'd' on '{host}': not running"), 1);
     wait_for_text("file", "'start' for 'd'", 2);
     assert!(!read("file").contains("'monitor' for 'd'"), "a probe must not raise an alert");
 
-    cluster.run_helper_command(1, "attrd_updater", &["-n", "colour", "-U", "red"]).unwrap();
+    cluster.run_pacemaker_command(1, "attrd_updater", &["-n", "colour", "-U", "red"]).unwrap();
     wait_for_text("attributes", "was updated to 'red'", 1);
     assert_eq!(read("attributes").lines().count(), 1);
 
-    let victim = Machines::node_name(2);
+    let victim = BmcCluster::node_name(2);
     cluster.machines.nodes[2].lock_machine().power_off();
     wait_for_text("file", &format!("Node '{victim}' is now 'lost'"), 2);
     wait_for_text("file", &format!("has failed to fence {victim}"), 2);
@@ -107,11 +108,11 @@ fn alert_agents_run_as_hacluster_and_hung_agent_blocks_no_other() {
     wait_for_text("mail", "CRM_alert_rc=0", 2);
     assert!(read("mail").contains("To: ops@example.net") && !read("file").contains("begun"));
 
-    // The script of the alert `late` is missing. The finding stays until a test has passed on each
-    // node.
+    // The alert `late` has failed, because its script does not exist yet. The finding must clear
+    // once the script exists and a test alert has succeeded on each remaining node.
     let wait_for_finding = |wanted: bool| {
         let found = poll_until(WAIT_TIMEOUT, || {
-            let cib = Document::parse(cluster.request(0, &["cib"])?).ok()?;
+            let cib = Document::parse(cluster.call_node_cli(0, &["cib"])?).ok()?;
             let elements = findings::collect_findings(&cib, ClusterManager::Tierce, &[]);
             (elements.iter().any(|finding| finding.text.contains("alert late fails")) == wanted)
                 .then_some(())
@@ -136,7 +137,7 @@ fn new_active_agent_alerts_on_fencing_of_previous_active_node() {
     }
     let plan = MultiNodeOptions {
         timing_profile: "wan".into(),
-        ..default_plan(600, sites::ClusterStack::Tierce)
+        ..default_rig_options(600, sites::ClusterStack::Tierce)
     };
     let sites = MultiNodeRig::start(&plan).unwrap();
     sites.configure_cib(0, "", "").unwrap();
@@ -151,6 +152,6 @@ fn new_active_agent_alerts_on_fencing_of_previous_active_node() {
     }
     sites.bmc(first).lock_machine().power_off();
     let (read, text) =
-        (|| fs::read_to_string(&log), format!("has fenced {}", Machines::node_name(first)));
+        (|| fs::read_to_string(&log), format!("has fenced {}", BmcCluster::node_name(first)));
     eprintln!("{}", wait_until(&sites, &text, || read().ok().filter(|all| all.contains(&text))));
 }

@@ -1,4 +1,5 @@
-//! Tests `ocf:tierce:ctdb` with real ctdbd and smbd, without the help of fencing.
+//! Tests `ocf:tierce:ctdb` with real ctdbd and smbd. A faulty node must stop serving without being
+//! fenced.
 
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
@@ -26,13 +27,14 @@ fn live_daemon_pids(samba: &SambaCluster, n: usize) -> Vec<i32> {
     processes.map(|(pid, _)| pid.as_raw()).filter(is_alive).collect()
 }
 
-/// After `fault`, the victim's address and file lock must move to another node, and never belong to
-/// both. A session on another node must survive.
+/// Injects `fault`, and checks that the victim's public address and its lock on the file `name`
+/// move to another node. The address must never be on two nodes, and an SMB session on another node
+/// must survive.
 fn assert_takeover(samba: &SambaCluster, victim: usize, name: &str, fault: impl FnOnce()) {
-    let mut echo = AddressPinger::new(samba.file_servers(), NODES_PER_SITE).unwrap();
+    let mut pinger = AddressPinger::new(samba.file_servers(), NODES_PER_SITE).unwrap();
     let session = |n| {
-        let a =
-            samba.wait_for("an address", || echo.find_holders().iter().position(|who| *who == [n]));
+        let a = samba
+            .wait_for("an address", || pinger.find_holders().iter().position(|who| *who == [n]));
         let a = a.unwrap();
         let connect = || SmbClient::connect(public_address(a), Duration::from_mins(1))?.log_in();
         (a, samba.file_servers().client_namespace().run_inside(connect).unwrap().unwrap())
@@ -48,12 +50,12 @@ fn assert_takeover(samba: &SambaCluster, victim: usize, name: &str, fault: impl 
     let mut rounds = 0;
     let moved = poll_until(HEALTHY_TIMEOUT, || {
         assert!(
-            !echo.detect_duplicate_address(),
+            !pinger.detect_duplicate_address(),
             "{name}: {:?}{}",
-            echo.last_holders(),
+            pinger.last_holders(),
             samba.log_tails()
         );
-        rounds += usize::from(echo.last_holders()[address].iter().any(|n| *n != victim));
+        rounds += usize::from(pinger.last_holders()[address].iter().any(|n| *n != victim));
         (rounds > 5).then_some(())
     });
     assert!(moved.is_some(), "{name}{}", samba.log_tails());
@@ -63,7 +65,8 @@ fn assert_takeover(samba: &SambaCluster, victim: usize, name: &str, fault: impl 
     samba.wait_for("the old daemons end", ended).unwrap();
 }
 
-/// Configures this clone under a ticket, which lapses after `test`.
+/// Configures `clone` under a ticket, and renews that ticket's lease while `test` runs. The lease
+/// expires afterwards.
 fn with_ticket_held<T>(samba: &SambaCluster, clone: &str, test: impl FnOnce() -> T) -> T {
     let program = |name| Programs::locate().unwrap().path(name).unwrap().display().to_string();
     let (tierce, node) = (program("tierce"), program("tierce-site-node"));
@@ -151,16 +154,17 @@ fn hung_partitioned_or_ticketless_node_stops_serving() {
     let frozen = with_ticket_held(samba, CTDB_CLONE_XML, || {
         let leader = samba.wait_until_healthy().unwrap();
         assert_takeover(samba, leader, "hung", || {
-            samba.signal(leader, SignalTarget::Ctdbd, SIGSTOP)
+            samba.signal(leader, SignalTarget::Ctdbd, SIGSTOP);
         });
 
         let follower = (samba.wait_until_healthy().unwrap() + 1) % NODES_PER_SITE;
         assert_takeover(samba, follower, "cut", || {
-            drop(samba.run_shell(follower, BLOCK_CTDB_PORT_SCRIPT).unwrap())
+            drop(samba.run_shell(follower, BLOCK_CTDB_PORT_SCRIPT).unwrap());
         });
         samba.run_shell(follower, "nft delete table ip cut").unwrap();
 
-        // Node 0 renews the ticket.
+        // Freeze the CTDB leader, but never node 0, because the test renews the ticket through that
+        // node.
         let frozen = samba.wait_until_healthy().unwrap().max(1);
         samba.run_shell(0, "ctdb addip 10.8.0.99/24 pub0; ctdb addip fd00::99/64 pub0").unwrap();
         let covered = "nft list ruleset | grep 10.8.0.99 && nft list ruleset | grep fd00::99";
@@ -169,7 +173,7 @@ fn hung_partitioned_or_ticketless_node_stops_serving() {
             .unwrap();
         samba.bmc(frozen).set_hung(true).unwrap();
         assert_takeover(samba, frozen, "frozen", || {
-            samba.signal(frozen, SignalTarget::All, SIGSTOP)
+            samba.signal(frozen, SignalTarget::All, SIGSTOP);
         });
         frozen
     });

@@ -18,7 +18,7 @@ fn stop_ticket_keeps_node_helper_commands_working() {
     }
     let cluster = TestCluster::new(0);
     cluster.wait_for_all_nodes();
-    let name = || cluster.run_helper_command(0, "crm_node", &["-n"]);
+    let name = || cluster.run_pacemaker_command(0, "crm_node", &["-n"]);
     let before = name().unwrap();
     let mut stop = Command::new(Programs::locate_checked().unwrap().path("tierce-agent").unwrap());
     stop.args(["stop-ticket", "--ticket", "web", "--node"])
@@ -35,7 +35,7 @@ fn unreadable_record_is_rewritten_or_reported_and_fails_stop() {
     let cluster = TestCluster::new(0);
     cluster.wait_for_all_nodes();
     cluster.edit_cib(0, |doc| add_service_under_ticket(&cluster, doc));
-    cluster.request(0, &["ticket", "t", "hold", "7", "300000"]).unwrap();
+    cluster.call_node_cli(0, &["ticket", "t", "hold", "7", "300000"]).unwrap();
     let (node, _) = wait_for_service(&cluster, |_| true);
     let path = |name: &str| cluster.shared_path(&format!("n{}/{name}", node + 1));
     let confirms_stop = || {
@@ -50,7 +50,7 @@ fn unreadable_record_is_rewritten_or_reported_and_fails_stop() {
     );
     let await_report = |expected: bool| {
         let is_reported =
-            || Some(cluster.request(0, &["cib"])?.contains(&format!("{directory}/unknown")));
+            || Some(cluster.call_node_cli(0, &["cib"])?.contains(&format!("{directory}/unknown")));
         Wait::new("the report", WAIT_TIMEOUT).until(|| (is_reported()? == expected).then_some(()));
     };
 
@@ -86,25 +86,25 @@ fn node_and_stop_ticket_stop_resource_while_disk_hangs() {
     });
     cluster.wait_for_all_nodes();
     cluster.edit_cib(0, |doc| add_service_under_ticket(&cluster, doc));
-    cluster.request(0, &["ticket", "t", "hold", "7", "300000"]).unwrap();
+    cluster.call_node_cli(0, &["ticket", "t", "hold", "7", "300000"]).unwrap();
     let (node, _) = wait_for_service(&cluster, |_| true);
     let (other, machine) =
         ((node + 1) % NODE_COUNT, || cluster.machines.nodes[node].lock_machine());
 
-    // The disk must be dropped before the machines, because a process that is blocked on it cannot
-    // be killed.
+    // Moving the disk into a later variable makes it drop, and so thaw, before `cluster`. Otherwise
+    // the processes that are blocked on it could not be killed.
     let disk = disks.remove(node);
-    // The change makes the node write its CIB.
+    // Freeze the disk, then change the configuration, so that the node's write of its CIB hangs.
     disk.freeze().unwrap();
     cluster.edit_cib(other, |doc| {
         let options =
             doc.root().child("configuration").unwrap().child("crm_config").unwrap().node_id();
         add_nvpair_set(doc, options, ("cluster_property_set", "more"), &[("batch-limit", "9")]);
     });
-    cluster.request(other, &["ticket", "t", "release"]).expect("the node stops the resource");
+    cluster.call_node_cli(other, &["ticket", "t", "release"]).expect("the node stops the resource");
     assert!(service_nodes(&cluster).is_empty());
 
-    cluster.request(other, &["ticket", "t", "hold", "8", "300000"]).unwrap();
+    cluster.call_node_cli(other, &["ticket", "t", "hold", "8", "300000"]).unwrap();
     wait_for_service(&cluster, |host| host == node);
     let (pid, _) = machine()
         .processes()

@@ -1,4 +1,5 @@
-//! Nodes that really crash: guests with a crash kernel, in a ring with nodes on their host.
+//! Tests fencing with real kernel crashes. Some nodes are virtual machines (guests) with a crash
+//! kernel, and the others run on the host.
 //!
 //! The fence agent is a script that only records the requested actions, and the test performs them.
 //! The tests print the figures of docs/evidence/crash-dumps.md.
@@ -25,7 +26,8 @@ const KEXEC: &str = "/sbin/kexec";
 const MAKEDUMPFILE: &str = "/usr/bin/makedumpfile";
 const FENCE_KDUMP: &str = "/usr/sbin/fence_kdump";
 const GUEST_TIMEOUT: Duration = Duration::from_mins(4);
-/// The crash kernel is slow under emulation, so the grace is long.
+/// The fencing must wait this long for the first crash announcement, because the crash kernel boots
+/// slowly under emulation.
 const LONG_GRACE_SETTING: &str = "grace-ms = 200000";
 const CRASH_COMMAND: &str = "echo c >/proc/sysrq-trigger";
 
@@ -41,17 +43,20 @@ on | diag) touch "$nodename.$action" ;;
 esac
 "#;
 
-const INITIAL_CIB: &str = r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="9" num_updates="0">
+const INITIAL_CIB: &str = concat!(
+    r#"<cib validate-with="pacemaker-3.9" admin_epoch="0" epoch="9" num_updates="0">"#,
+    r#"
 <configuration><crm_config><cluster_property_set id="o">
 <nvpair id="o1" name="startup-fencing" value="false"/>
 <nvpair id="o2" name="stonith-timeout" value="10min"/></cluster_property_set></crm_config><nodes/>
 <resources><primitive id="bmc" class="stonith" type="fence_guest"><instance_attributes id="p">
 <nvpair id="p1" name="pcmk_host_list" value="n1 n2"/></instance_attributes>
 <meta_attributes id="m"><nvpair id="m1" name="target-role" value="Stopped"/></meta_attributes>
-</primitive></resources><constraints/></configuration><status/></cib>"#;
+</primitive></resources><constraints/></configuration><status/></cib>"#,
+);
 
 fn has_prerequisites() -> bool {
-    tierce_rig::guest::may_run()
+    tierce_rig::guest::can_run_guests()
         && tierce_rig::has_root_and_programs(&[KEXEC, MAKEDUMPFILE, FENCE_KDUMP])
 }
 
@@ -128,7 +133,7 @@ impl GuestSite {
     }
 
     /// Places the node's settings, key and fence agent in the guest's `/site`.
-    fn guest_plan(&self, n: u8, image: Image, dump: &str) -> GuestBuilder {
+    fn guest_builder(&self, n: u8, image: Image, dump: &str) -> GuestBuilder {
         let dump = Some(toml::from_str(&format!("drain-ms = 1000\n{dump}")).unwrap());
         let settings =
             toml::to_string(&NodeSettings { dump, ..self.settings(n, Path::new("/site")) })
@@ -141,7 +146,8 @@ impl GuestSite {
             .kernel_arg("unknown_nmi_panic")
     }
 
-    /// Boots a node whose crash kernel has only busybox, and waits until the ring knows its key.
+    /// Boots guest `n` with a minimal initramfs for its crash kernel, and waits until the node has
+    /// published the key of its crash announcements.
     fn boot_guest(&self, n: u8, dump: &str) -> Guest {
         let script = format!(
             "tierce-dump announce & sleep 1
@@ -164,7 +170,8 @@ impl GuestSite {
             .file("/vmlinuz", fs::read(Kernel::fetch().unwrap().bzimage_path()).unwrap())
             .file("/dump.img", fs::read(self.path("img")).unwrap())
             .file("/usr/local/bin/kdump-config", loader);
-        let plan = self.guest_plan(n, image, dump).memory_mib(512).kernel_arg("crashkernel=160M");
+        let plan =
+            self.guest_builder(n, image, dump).memory_mib(512).kernel_arg("crashkernel=160M");
         let guest = plan.boot().unwrap();
         guest.run("chmod 600 /site/key; kdump-config load").unwrap();
         guest.spawn("tierce-site-node run /site/node.toml").unwrap();
@@ -190,7 +197,7 @@ impl GuestSite {
         };
         let boot = poll_until(GUEST_TIMEOUT, poll)
             .unwrap_or_else(|| panic!("no key: {}", self.diagnostics(guest)));
-        std::thread::sleep(Duration::from_secs(2)); // the others open their ports
+        std::thread::sleep(Duration::from_secs(2)); // Lets the other nodes start listening.
         boot
     }
 
@@ -243,7 +250,8 @@ fn crashed_node_is_proved_dead_and_stays_powered_until_dump_ends() {
     }
     let site = GuestSite::new(1);
     let guest = site.boot_guest(1, LONG_GRACE_SETTING);
-    // The distribution reloads the crash kernel, which loses the key.
+    // Reload the crash kernel as the distribution's tools do. That discards its key, so the node
+    // must install and publish a new one.
     let first = site.wait_for_crash_key(1, &guest, "");
     guest.run("kdump-config reload").unwrap();
     site.wait_for_crash_key(1, &guest, &first);
@@ -264,15 +272,15 @@ fn crashed_node_is_proved_dead_and_stays_powered_until_dump_ends() {
     assert!(peer.0.wait().unwrap().success(), "fence_kdump must also receive the announcement");
 }
 
-/// `TIERCE_ROUNDS` overrides the default of 10.
-fn rounds() -> std::ops::Range<u32> {
+/// Returns the range of repetitions of a test: 10, or the number in `TIERCE_ROUNDS`.
+fn test_rounds() -> std::ops::Range<u32> {
     0..std::env::var("TIERCE_ROUNDS").map_or(10, |rounds| rounds.parse().unwrap())
 }
 
 #[test]
 #[ignore = "by hand: tests/run guests"]
 fn simultaneous_crashes_are_both_proved() {
-    for _ in rounds().step_by(2).filter(|_| has_prerequisites()) {
+    for _ in test_rounds().step_by(2).filter(|_| has_prerequisites()) {
         let site = GuestSite::new(2);
         let guests = [1, 2].map(|n| (n, site.boot_guest(n, LONG_GRACE_SETTING)));
         for (_, guest) in &guests {
@@ -289,7 +297,7 @@ fn simultaneous_crashes_are_both_proved() {
 #[test]
 #[ignore = "by hand: tests/run guests"]
 fn hard_locked_node_dumps_after_nmi() {
-    for _ in rounds().filter(|_| has_prerequisites()) {
+    for _ in test_rounds().filter(|_| has_prerequisites()) {
         let site = GuestSite::new(1);
         let guest = site.boot_guest(1, "nmi = true\ngrace-ms = 60000");
         guest.run_detached(HANG_KERNEL_COMMAND).unwrap();
@@ -315,7 +323,8 @@ fn powered_off_node_is_fenced_without_grace_period() {
     assert!(line.contains("PowerOff") && proved.duration_since(cut) < Duration::from_mins(1));
 }
 
-/// Debian's own loader, initramfs, systemd and dump service, with our unit.
+/// Uses Debian's real `kdump-config`, initramfs and dump service together with Tierce's systemd
+/// unit, instead of the minimal crash kernel image of the other tests.
 #[test]
 #[ignore = "by hand: tests/run guests"]
 fn debians_kdump_tools_announce_the_crash_and_save_the_dump() {
@@ -329,7 +338,7 @@ fn debians_kdump_tools_announce_the_crash_and_save_the_dump() {
     build_root.arg(&disk).arg(Kernel::fetch().unwrap().dir()).arg(NODE_BINARY).arg(dump_program());
     assert!(build_root.status().unwrap().success());
     let image = Image::new().module("crc32c_generic").module("ext4");
-    let plan = site.guest_plan(1, image, LONG_GRACE_SETTING).disk(&disk).memory_mib(768);
+    let plan = site.guest_builder(1, image, LONG_GRACE_SETTING).disk(&disk).memory_mib(768);
     let plan = plan.kernel_arg("crashkernel=256M root=/dev/vda net.ifnames=0 fsck.mode=skip");
     let guest = plan.boot().unwrap();
     guest.run("mkdir /mnt; mount -t ext4 /dev/vda /mnt").unwrap();

@@ -17,17 +17,24 @@ use tierce_rig::sites::{
 
 use super::harness::has_prerequisites;
 use super::operator_commands::run_tierce;
-use super::sites::{default_plan, start_serving_with, wait_until};
+use super::sites::{default_rig_options, start_serving_with, wait_until};
 
 const MAX_LATENCY: Duration = Duration::from_millis(200);
 
-/// A Redis under the ticket, on the node of the witness.
-const REDIS_RESOURCE_XML: &str = r#"<primitive id="server" class="ocf" provider="heartbeat" type="anything">
+/// A Redis server. `REDIS_CONSTRAINTS_XML` puts it under the ticket, on the same node as the
+/// witness resource `web`.
+const REDIS_RESOURCE_XML: &str = concat!(
+    r#"<primitive id="server" class="ocf" provider="heartbeat" type="anything">"#,
+    r#"
 <instance_attributes id="s"><nvpair id="s1" name="binfile" value="/usr/bin/redis-server"/>
 <nvpair id="s2" name="cmdline_options" value="--protected-mode no --dir /run/tierce"/>
-<nvpair id="s3" name="pidfile" value="/run/tierce/server.pid"/></instance_attributes></primitive>"#;
-const REDIS_CONSTRAINTS_XML: &str = r#"<rsc_ticket id="b0" rsc="server" ticket="web" loss-policy="stop"/>
-<rsc_colocation id="b1" rsc="server" with-rsc="web" score="INFINITY"/>"#;
+<nvpair id="s3" name="pidfile" value="/run/tierce/server.pid"/></instance_attributes></primitive>"#,
+);
+const REDIS_CONSTRAINTS_XML: &str = concat!(
+    r#"<rsc_ticket id="b0" rsc="server" ticket="web" loss-policy="stop"/>"#,
+    "\n",
+    r#"<rsc_colocation id="b1" rsc="server" with-rsc="web" score="INFINITY"/>"#,
+);
 
 fn connect_to_redis() -> Option<(usize, RedisClient)> {
     site_machines(0).find_map(|n| Some((n, RedisClient::connect(VirtualNetwork::address(n))?)))
@@ -36,7 +43,8 @@ fn connect_to_redis() -> Option<(usize, RedisClient)> {
 #[derive(Debug, Default)]
 struct ClientStats {
     requests: u64,
-    /// Includes all retries of a request.
+    /// The longest time from the first attempt of a request until its success, including all
+    /// retries.
     max_latency: Duration,
     broken_connections: u32,
 }
@@ -57,7 +65,8 @@ fn run_client(stop_rx: &Receiver<()>) -> ClientStats {
     stats
 }
 
-/// Waits for full membership and a held ticket too. Returns the machine that runs Redis.
+/// Waits until the first site holds the ticket, all its nodes have joined, and Redis accepts
+/// connections. Returns the machine that runs Redis.
 fn wait_until_serving(sites: &MultiNodeRig) -> usize {
     wait_until(sites, "the site is whole and serves", || {
         sites.ticket_view(0, "web").filter(|ticket| ticket.state == TicketState::Held)?;
@@ -72,14 +81,14 @@ fn restart_of_other_nodes_does_not_disrupt_client() {
     {
         return;
     }
-    // Use the same priority as the systemd units. Child processes of this thread inherit it.
+    // Give the daemons the priority that their systemd units set. They inherit it from this thread.
     let thread = nix::unistd::gettid().to_string();
     let _ = std::process::Command::new("renice").args(["-10", "-p", &thread]).output();
     let rounds: Option<u32> = std::env::var("TIERCE_ROUNDS").ok().map(|n| n.parse().unwrap());
     let previous = rounds.and(std::env::var_os("TIERCE_PREVIOUS")).map(Into::into);
     let plan = MultiNodeOptions {
         previous_release_dir: previous,
-        ..default_plan(0, ClusterStack::Tierce)
+        ..default_rig_options(0, ClusterStack::Tierce)
     };
     let (sites, _) = start_serving_with(&plan, REDIS_RESOURCE_XML, REDIS_CONSTRAINTS_XML);
     let (mut requests, mut hand_overs, mut bystander_latencies, mut move_latencies) =
@@ -96,19 +105,21 @@ fn restart_of_other_nodes_does_not_disrupt_client() {
                 run_tierce(&sites, host, "cluster clear-move server").unwrap();
                 host = wait_until_serving(&sites);
             }
-            // Hardest case first: the node has the active agent, and the service runs elsewhere.
+            // Restart the node with the active agent first. That is the hardest case, because the
+            // service on another node must survive the agent's hand-over.
             remaining.sort_by_key(|n| (*n == acting, *n == host));
             let n = remaining.pop().unwrap();
-            let (space, (stop_tx, stop_rx)) =
+            let (namespace, (stop_tx, stop_rx)) =
                 (Arc::clone(sites.net().namespace(ARBITRATOR_INDEX)), channel());
-            let client_thread =
-                std::thread::spawn(move || space.run_inside(move || run_client(&stop_rx)).unwrap());
+            let client_thread = std::thread::spawn(move || {
+                namespace.run_inside(move || run_client(&stop_rx)).unwrap()
+            });
             let started_at = Instant::now();
             sites.upgrade_node(n).unwrap_or_else(|e| panic!("{e}{}", sites.log_tails()));
             if n == acting && n != host {
                 hand_overs += 1;
-                // Without a hand-over, the old agent's last lease would have expired after this
-                // time.
+                // Keep the client running until the old agent's last lease has run out, so that a
+                // failed hand-over would show as an outage.
                 std::thread::sleep(Duration::from_secs(4).saturating_sub(started_at.elapsed()));
             }
             wait_until_serving(&sites);

@@ -1,4 +1,4 @@
-//! Three machines with real agents, each on a real BMC.
+//! A test site of three machines. Each runs a real node process, and has a simulated IPMI BMC.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -8,13 +8,14 @@ use std::time::Duration;
 use tierce_cib::version::{ChangeScope, Version};
 use tierce_cib::xml::{Document, NodeId};
 use tierce_cluster::settings::NodeSettings;
-use tierce_rig::cluster::{BmcCluster as Machines, node_settings};
+use tierce_rig::cluster::{BmcCluster, node_settings};
 use tierce_rig::{Machine, poll_until};
 
 pub const NODE_COUNT: usize = 3;
 pub const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Delays every boot except the first by `$3` seconds.
+/// Runs the node program `$0` with the settings file `$1`. If the marker file `$2` shows an earlier
+/// boot, it first sleeps `$3` seconds to simulate a reboot.
 const BOOT_SCRIPT: &str = r#"[ -e "$2" ] && sleep "$3"; touch "$2"; exec "$0" run "$1""#;
 
 /// Requires the IPMI simulator and `fence_ipmilan` in addition to `extra_programs`.
@@ -25,7 +26,7 @@ pub fn has_prerequisites(extra_programs: &[&str]) -> bool {
 }
 
 pub struct TestCluster {
-    pub machines: Machines,
+    pub machines: BmcCluster,
     dir: tempfile::TempDir,
 }
 
@@ -71,7 +72,7 @@ impl TestCluster {
             // The handle is leaked, because powering off the machine kills the process.
             std::mem::forget(machine.start_process("node", daemon, &node_dir.join("log")).unwrap());
         };
-        Self { machines: Machines::new(NODE_COUNT, boot).unwrap(), dir }
+        Self { machines: BmcCluster::new(NODE_COUNT, boot).unwrap(), dir }
     }
 
     /// Returns a path that is visible on all machines.
@@ -79,7 +80,7 @@ impl TestCluster {
         self.dir.path().join(name)
     }
 
-    pub fn request(&self, n: usize, args: &[&str]) -> Option<String> {
+    pub fn call_node_cli(&self, n: usize, args: &[&str]) -> Option<String> {
         let mut command = Command::new(node_binary());
         command.arg("ask").arg(self.dir.path().join(format!("n{}/node.toml", n + 1))).args(args);
         let out = self.machines.nodes[n].lock_machine().run(command).ok()?;
@@ -96,13 +97,13 @@ impl TestCluster {
     }
 
     pub fn node_state(&self, n: usize) -> Option<serde_json::Value> {
-        serde_json::from_str(&self.request(n, &["state"])?).ok()
+        serde_json::from_str(&self.call_node_cli(n, &["state"])?).ok()
     }
 
     /// Submits the edit as a patch, and retries until node `n` accepts it.
     pub fn edit_cib(&self, n: usize, change: impl Fn(&mut Document)) {
         let try_patch = || {
-            let old = Document::parse(self.request(n, &["cib"])?).unwrap();
+            let old = Document::parse(self.call_node_cli(n, &["cib"])?).unwrap();
             let mut new = old.clone();
             change(&mut new);
             Version::from_element(old.root())
@@ -112,7 +113,7 @@ impl TestCluster {
             let file = self.dir.path().join("patch");
             std::fs::write(&file, tierce_cib::patch::diff(&old, &new).unwrap().to_xml()).unwrap();
             // This fails if the status has changed since the CIB was read.
-            self.request(n, &["patch", &file.display().to_string()])
+            self.call_node_cli(n, &["patch", &file.display().to_string()])
         };
         let response = poll_until(WAIT_TIMEOUT, try_patch);
         assert_eq!(response.as_deref(), Some("done\n"), "{}", self.diagnostics());
@@ -135,9 +136,10 @@ impl TestCluster {
             let lines: Vec<&str> = text.lines().rev().take(60).collect();
             format!("--- n{n}\n{}\n", lines.into_iter().rev().collect::<Vec<_>>().join("\n"))
         };
-        let status = (0..NODE_COUNT).find_map(|n| self.run_helper_command(n, "crm_mon", &["-1"]));
+        let status =
+            (0..NODE_COUNT).find_map(|n| self.run_pacemaker_command(n, "crm_mon", &["-1"]));
         let failed = (0..NODE_COUNT).find_map(|n| {
-            self.run_helper_command(
+            self.run_pacemaker_command(
                 n,
                 "cibadmin",
                 &["-Q", "--xpath", "//lrm_rsc_op[@rc-code!='0']"],
@@ -149,7 +151,7 @@ impl TestCluster {
 
     /// Runs one of the Pacemaker-compatible commands for resource agents on machine `n`. Returns
     /// its stdout, or `None` on failure.
-    pub fn run_helper_command(&self, n: usize, command: &str, args: &[&str]) -> Option<String> {
+    pub fn run_pacemaker_command(&self, n: usize, command: &str, args: &[&str]) -> Option<String> {
         let mut program =
             Command::new(self.dir.path().join(format!("n{}/commands/{command}", n + 1)));
         program.args(args);

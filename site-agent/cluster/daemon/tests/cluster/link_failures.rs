@@ -13,11 +13,14 @@ use tierce_tests::wait::wait_for;
 
 use super::harness::{WAIT_TIMEOUT, has_prerequisites};
 use super::operator_commands::run_tierce;
-use super::sites::{configure_and_grant, default_plan, wait_until};
+use super::sites::{configure_and_grant, default_rig_options, wait_until};
 
-const ADDRESS_RESOURCE_XML: &str = r#"<primitive id="ip-p2" class="ocf" provider="heartbeat" type="IPaddr2">
+const ADDRESS_RESOURCE_XML: &str = concat!(
+    r#"<primitive id="ip-p2" class="ocf" provider="heartbeat" type="IPaddr2">"#,
+    r#"
 <instance_attributes id="i"><nvpair id="i1" name="ip" value="10.78.0.100"/>
-<nvpair id="i2" name="arp_count" value="1"/></instance_attributes></primitive>"#;
+<nvpair id="i2" name="arp_count" value="1"/></instance_attributes></primitive>"#,
+);
 const COLOCATION_XML: &str =
     r#"<rsc_colocation id="b" rsc="ip-p2" with-rsc="web" score="INFINITY"/>"#;
 
@@ -73,11 +76,12 @@ fn link_failure_is_reported_and_site_keeps_ticket() {
     if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/IPaddr2"]) {
         return;
     }
-    // The default profile has a lease that outlasts a hand-over on a loaded test host.
+    // The test defaults to the `wan` profile, because its lease outlasts an agent hand-over even on
+    // a loaded host.
     let profile = std::env::var("TIERCE_PROFILE").unwrap_or_else(|_| "wan".to_owned());
     let sites = MultiNodeRig::start(&MultiNodeOptions {
         timing_profile: profile,
-        ..default_plan(0, ClusterStack::Tierce)
+        ..default_rig_options(0, ClusterStack::Tierce)
     })
     .unwrap();
     add_second_network(&sites);
@@ -113,7 +117,8 @@ fn link_failure_is_reported_and_site_keeps_ticket() {
     });
     assert_eq!(wait_until(&sites, "an agent acts", acting), first, "{}", sites.log_tails());
 
-    // The node with the active agent loses its route to the other members.
+    // Cut the active agent's node off from the other sites. Another node's agent must take over,
+    // without a new term or a restart of the service.
     let (start_count, disconnected_at) = (sites.witness("web").run_history().len(), Instant::now());
     run_ip(sites.net().namespace(first), "route flush 10.77.0.0/24");
     wait_until(&sites, "another agent acts", || acting().filter(|n| *n != first));

@@ -1,4 +1,5 @@
-//! Sites of three machines with real agents, each machine on a real BMC that can switch it off.
+//! Tests of multi-node sites with real processes and resource agents. Each machine has a simulated
+//! IPMI BMC that can switch it off.
 
 mod adopt;
 mod alerts;

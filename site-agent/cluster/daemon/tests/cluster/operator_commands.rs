@@ -14,7 +14,7 @@ use tierce_rig::cluster::BmcCluster;
 use tierce_rig::sites::{ClusterStack, MEMBER_NAMES, MultiNodeRig, NODES_PER_SITE, site_machines};
 
 use super::harness::has_prerequisites;
-use super::sites::{default_plan, start_serving_with, wait_until};
+use super::sites::{default_rig_options, start_serving_with, wait_until};
 
 /// Runs `tierce --yes ARGS` against node `n`. Both `Ok` and `Err` carry stdout followed by stderr.
 pub fn run_tierce(sites: &MultiNodeRig, n: usize, args: &str) -> Result<String, String> {
@@ -55,13 +55,14 @@ fn commands_work_on_every_node_and_remedies_clear_findings() {
     let extra_resources =
         format!("{UNMONITORED_RESOURCE_XML}{}", MultiNodeRig::slow_resource_xml(100));
     let (sites, host) =
-        start_serving_with(&default_plan(0, ClusterStack::Tierce), &extra_resources, "");
+        start_serving_with(&default_rig_options(0, ClusterStack::Tierce), &extra_resources, "");
     let cli = |n, args: &str| {
         run_tierce(&sites, n, args).unwrap_or_else(|e| panic!("{args}: {e}{}", sites.log_tails()))
     };
     let rome = site_machines(1).start;
 
-    // A node of the other site has lost its certificate.
+    // Restart a passive agent of the standby site with the wrong site's certificate, so that it
+    // cannot run. The resulting finding is checked further down.
     let (active, _) = wait_until(&sites, "an agent acts", || sites.find_active_agent(1));
     let misconfigured = site_machines(1).find(|n| *n != active).unwrap();
     let file = sites.machine_path(misconfigured, "agent.toml");
@@ -104,7 +105,8 @@ fn commands_work_on_every_node_and_remedies_clear_findings() {
             .contains("agent.toml")
     );
 
-    // The guard stops a resource without going through the node process.
+    // Run the guard's stop command behind the node process's back. The cluster must learn of the
+    // stop, and start the resource again.
     let state_file = "/run/resource-agents/Dummy-quiet.state";
     let quiet = || {
         site_machines(0)
@@ -156,8 +158,8 @@ fn commands_work_on_every_node_and_remedies_clear_findings() {
     );
     std::fs::write(&file, original).unwrap();
 
-    // Through a node with a passive agent, move the ticket to a site that is busy with a 100 s
-    // start.
+    // Move the ticket under two difficulties: the request goes to a passive agent, and the target
+    // site is busy with an unrelated start that takes 100 s.
     cli(rome, "cluster start slow");
     let (active, _) = wait_until(&sites, "an agent acts", || sites.find_active_agent(0));
     let (name, to, note) = ("web".into(), MEMBER_NAMES[1].into(), "a test".into());

@@ -8,8 +8,8 @@ use tierce_api::query::GetStatus;
 use tierce_rig::sites::{ClusterStack, MEMBER_NAMES, MultiNodeRig, site_machines};
 
 use super::harness::has_prerequisites;
-use super::planned_moves::{crash_until_handover, move_slow_service};
-use super::sites::{default_plan, start_serving, wait_until};
+use super::planned_moves::{crash_service_until_ticket_moves, move_slow_service};
+use super::sites::{default_rig_options, start_serving, wait_until};
 
 /// The duration of an unrelated operation that blocks Pacemaker. It exceeds every lease in these
 /// tests.
@@ -30,7 +30,8 @@ fn assert_no_overlap(sites: &MultiNodeRig) {
     );
 }
 
-/// The follower is the site's second node.
+/// Moves the service to the site's second node, whose agent is not the active one, and returns that
+/// node.
 fn move_service_to_follower(sites: &MultiNodeRig, site: usize) -> usize {
     let [active, follower] = [site_machines(site).start, site_machines(site).start + 1];
     let name = tierce_rig::cluster::BmcCluster::node_name(follower);
@@ -69,7 +70,7 @@ fn no_overlap_despite_manual_grants_and_agent_failures() {
     if !has_prerequisites(&tierce_rig::pacemaker::REQUIRED_PROGRAMS) {
         return;
     }
-    let (sites, _) = start_serving(&default_plan(0, ClusterStack::Pacemaker));
+    let (sites, _) = start_serving(&default_rig_options(0, ClusterStack::Pacemaker));
     let [paris, rome] = [0, 1].map(|site| site_machines(site).start);
     assert!(service_node_at(&sites, 0).is_some(), "{}", sites.log_tails());
 
@@ -82,8 +83,8 @@ fn no_overlap_despite_manual_grants_and_agent_failures() {
     std::thread::sleep(Duration::from_secs(2));
     assert_eq!(service_node_at(&sites, 1), None, "{}", sites.log_tails());
     assert_no_overlap(&sites);
-    // The agent must repair its constraints when they are deleted as documented or modified, and
-    // remove a stale one.
+    // The agent adds location constraints named `tierce-guard-*` to the CIB. It must restore them
+    // after a deletion or a change, and remove one that it does not need.
     let constraints =
         || sites.run_shell(rome, "cibadmin --query --scope constraints").unwrap_or_default();
     let is_intact = |text: &str| {
@@ -126,7 +127,8 @@ fn no_overlap_despite_manual_grants_and_agent_failures() {
     wait_until(&sites, "taken over from a frozen agent", || service_node_at(&sites, 0));
     assert_eq!(service_node_at(&sites, 1), None, "its guard has ended it{}", sites.log_tails());
 
-    // The node with the active agent loses power while the service runs on the follower.
+    // Cut the power of the active agent's node while the service runs on the follower. The follower
+    // must stop the service before the other site takes over.
     move_service_to_follower(&sites, 0);
     for (pid, _) in sites.bmc(rome).lock_machine().processes() {
         let _ = kill(pid, Signal::SIGCONT);
@@ -160,7 +162,7 @@ fn expired_lease_stops_service_while_pacemaker_is_busy() {
     ) {
         return;
     }
-    let sites = MultiNodeRig::start(&default_plan(0, ClusterStack::Pacemaker)).unwrap();
+    let sites = MultiNodeRig::start(&default_rig_options(0, ClusterStack::Pacemaker)).unwrap();
     let (resource, constraint) = sites.witness_xml("web");
     for site in 0..2 {
         sites
@@ -188,7 +190,8 @@ fn expired_lease_stops_service_while_pacemaker_is_busy() {
     );
     assert_no_overlap(&sites);
     sites.set_site_isolated(0, false);
-    // A move returns only when the service runs at the target, however long Pacemaker takes.
+    // Move the ticket back while Pacemaker is busy again. The move must not return until the
+    // service runs at the target.
     wait_until(&sites, "the first site is back", || {
         let status = sites.find_active_agent(0)?.1;
         status.tickets.iter().any(|t| t.name == "web" && t.state == TicketState::Held).then_some(())
@@ -197,7 +200,8 @@ fn expired_lease_stops_service_while_pacemaker_is_busy() {
     wait_until(&sites, "the slow service is told to stop", || {
         sites.set_slow_resource_started(0, false)
     });
-    // A busy Pacemaker probes nothing. Without the probe, the site cannot confirm its last stop.
+    // Wait for the probes before making Pacemaker busy again, because it would postpone them. The
+    // site cannot confirm its last stop without them, and would refuse the move.
     wait_until(&sites, "both nodes have probed the service", || {
         let status = sites.run_shell(site_machines(0).start, "cibadmin --query --scope status")?;
         let probed = status.matches("<lrm_resource id=\"web\"").count();
@@ -212,6 +216,6 @@ fn expired_lease_stops_service_while_pacemaker_is_busy() {
 #[test]
 fn a_slow_move_fences_no_node_and_a_crash_loop_moves_the_ticket() {
     if has_prerequisites(&tierce_rig::pacemaker::REQUIRED_PROGRAMS) {
-        crash_until_handover(&move_slow_service(ClusterStack::Pacemaker));
+        crash_service_until_ticket_moves(&move_slow_service(ClusterStack::Pacemaker));
     }
 }

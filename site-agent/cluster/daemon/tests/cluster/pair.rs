@@ -7,14 +7,16 @@ use tierce_api::control::ControlOp;
 use tierce_rig::sites::{ClusterStack, MultiNodeOptions, site_machines};
 
 use super::harness::has_prerequisites;
-use super::sites::{default_plan, start_serving, wait_until};
+use super::sites::{default_rig_options, start_serving, wait_until};
 
 fn partition_force_grant_and_heal(manager: ClusterStack) {
-    let (sites, host) =
-        start_serving(&MultiNodeOptions { omits_arbitrator: true, ..default_plan(0, manager) });
+    let (sites, host) = start_serving(&MultiNodeOptions {
+        omits_arbitrator: true,
+        ..default_rig_options(0, manager)
+    });
     let starts = sites.witness("web").run_history().len();
     sites.set_site_isolated(0, true);
-    std::thread::sleep(Duration::from_secs(10)); // longer than any lease
+    std::thread::sleep(Duration::from_secs(10)); // Wait until every lease has expired.
     assert_eq!(sites.machines_running_witness("web"), [host], "{}", sites.log_tails());
     assert_eq!(
         sites.witness("web").run_history().len(),

@@ -7,18 +7,20 @@ use tierce_rig::cluster::BmcCluster;
 use tierce_rig::sites::{ClusterStack, MEMBER_NAMES, MultiNodeRig, site_machines};
 
 use super::harness::has_prerequisites;
-use super::sites::{default_plan, start_serving_with, wait_until};
+use super::sites::{default_rig_options, start_serving_with, wait_until};
 
-/// Longer than the whole lease of the profile `lan`.
-const STOP_SECONDS: u64 = 7;
+/// How long the slow resource takes to stop. It exceeds the lease of the `lan` profile, so the site
+/// must keep renewing during the stop.
+const SLOW_STOP_SECS: u64 = 7;
 
-/// The slow resource runs on the second node, which under Pacemaker is a follower.
+/// Moves a ticket whose resource stops slowly, and checks that no node is fenced. The resource runs
+/// on the second node, which under Pacemaker does not have the active agent.
 pub fn move_slow_service(manager: ClusterStack) -> MultiNodeRig {
     let resource = format!(
         r#"<primitive id="slow" class="ocf" provider="heartbeat" type="Delay">
 <instance_attributes id="slow-p"><nvpair id="slow-1" name="startdelay" value="0"/>
 <nvpair id="slow-2" name="mondelay" value="0"/>
-<nvpair id="slow-3" name="stopdelay" value="{STOP_SECONDS}"/></instance_attributes></primitive>"#
+<nvpair id="slow-3" name="stopdelay" value="{SLOW_STOP_SECS}"/></instance_attributes></primitive>"#
     );
     let constraints = format!(
         r##"<rsc_ticket id="slow-t" rsc="slow" ticket="web" loss-policy="fence"/>
@@ -26,7 +28,7 @@ pub fn move_slow_service(manager: ClusterStack) -> MultiNodeRig {
 <expression id="slow-e" attribute="#uname" operation="eq" value="{}"/></rule></rsc_location>"##,
         BmcCluster::node_name(1)
     );
-    let (sites, _) = start_serving_with(&default_plan(0, manager), &resource, &constraints);
+    let (sites, _) = start_serving_with(&default_rig_options(0, manager), &resource, &constraints);
     let agents = || -> Vec<_> {
         let processes =
             manager.node_indices(0).flat_map(|n| sites.bmc(n).lock_machine().processes());
@@ -41,7 +43,7 @@ pub fn move_slow_service(manager: ClusterStack) -> MultiNodeRig {
         Err(error) if error.exit_code == 113 => None,
         Err(error) => panic!("{error:?}{}", sites.log_tails()),
     });
-    assert!(started_at.elapsed() >= Duration::from_secs(STOP_SECONDS), "{}", sites.log_tails());
+    assert!(started_at.elapsed() >= Duration::from_secs(SLOW_STOP_SECS), "{}", sites.log_tails());
     assert_eq!(agents(), agents_before, "a node has lost its power{}", sites.log_tails());
     assert!(
         sites.machines_running_witness("web").iter().any(|n| site_machines(1).contains(n)),
@@ -53,11 +55,12 @@ pub fn move_slow_service(manager: ClusterStack) -> MultiNodeRig {
 }
 
 /// Kills the service at the second site after each start, until the ticket has left.
-pub fn crash_until_handover(sites: &MultiNodeRig) {
+pub fn crash_service_until_ticket_moves(sites: &MultiNodeRig) {
     wait_until(sites, "the crash loop moves the ticket", || {
         let host = *sites.machines_running_witness("web").first()?;
         if site_machines(1).contains(&host) {
-            // A kill before the first monitor could count as a failed start.
+            // Wait a moment, because a kill before the first monitor could count as a failed start
+            // instead of a crash.
             std::thread::sleep(Duration::from_millis(300));
             sites.run_shell(host, "kill -KILL $(cat /run/resource-agents/witness*.pid)");
         }
@@ -68,6 +71,6 @@ pub fn crash_until_handover(sites: &MultiNodeRig) {
 #[test]
 fn a_slow_move_fences_no_node_and_a_crash_loop_moves_the_ticket() {
     if has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Delay"]) {
-        crash_until_handover(&move_slow_service(ClusterStack::Tierce));
+        crash_service_until_ticket_moves(&move_slow_service(ClusterStack::Tierce));
     }
 }

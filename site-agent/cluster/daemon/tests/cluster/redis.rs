@@ -76,8 +76,8 @@ fn redis_failover_preserves_acknowledged_writes() {
     if !has_prerequisites(&[RESOURCE_AGENT_PATH, "/usr/bin/redis-server"]) {
         return;
     }
-    // The resource agent prefers the last primary even if it comes back empty, so the reboot must
-    // be as slow as that of a real machine.
+    // The reboot takes 15 s, as on a real machine. After an instant reboot, the resource agent
+    // would promote the old primary again although its data is gone.
     let cluster = TestCluster::new(15);
     cluster.wait_for_all_nodes();
     std::fs::write(cluster.shared_path("redis.conf"), REDIS_CONF).unwrap();

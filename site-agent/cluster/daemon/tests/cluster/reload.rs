@@ -30,7 +30,7 @@ fn reload_adds_node_and_rotates_key_without_disruption() {
     tierce_rig::sites::write_secret_key(&new_key, [8; 32]).unwrap();
     let active_key = |n: usize| {
         let membership: serde_json::Value =
-            serde_json::from_str(&cluster.request(n, &["membership"])?).ok()?;
+            serde_json::from_str(&cluster.call_node_cli(n, &["membership"])?).ok()?;
         Some(membership["key"].as_str()?.to_owned())
     };
     let initial_key = active_key(0).unwrap();

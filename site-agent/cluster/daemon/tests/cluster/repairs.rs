@@ -1,4 +1,5 @@
-//! A node restores the protections that somebody removes.
+//! Tests that a node restores its gate rules and containment entries after somebody has deleted
+//! them.
 
 use std::process::Command;
 use std::time::Duration;
@@ -17,7 +18,7 @@ fn node_restores_deleted_gate_rules_and_containment_entry() {
     let cluster = TestCluster::new(0);
     cluster.wait_for_all_nodes();
     cluster.edit_cib(0, |doc| add_service_under_ticket(&cluster, doc));
-    cluster.request(0, &["ticket", "t", "hold", "7", "300000"]).unwrap();
+    cluster.call_node_cli(0, &["ticket", "t", "hold", "7", "300000"]).unwrap();
     let (node, _) = wait_for_service(&cluster, |_| true);
     let agent = Programs::ensure_built("tierce-ra").unwrap();
     std::os::unix::fs::symlink(agent, cluster.shared_path("gate")).unwrap();

@@ -1,5 +1,5 @@
-//! Sites whose nodes fence themselves. Their guards only record the reset, and the test cuts the
-//! power when it reads that.
+//! Tests of sites whose nodes fence themselves with SBD. Instead of resetting its machine, a guard
+//! writes to a file, and the test then cuts that machine's power.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -26,12 +26,12 @@ fn start_sbd_site(disk: Option<&Path>) -> TestCluster {
 fn start_sbd_site_with_device(disk: Option<&Path>, device_disk: Option<&Path>) -> TestCluster {
     let agent = Programs::locate().unwrap().path("fence_tierce_sbd").unwrap();
     let cluster = TestCluster::with_settings(0, |n, dir, key| {
-        let mut file = tierce_rig::cluster::node_settings(n, 0..NODE_COUNT, dir, key);
-        file.fence_agent_dir = agent.parent().map(Path::to_owned);
-        file.guard.last_resort = GuardMode::On(LastResortSpec::Record(dir.join("record")));
-        file.guard.margin_ms = 4_000;
-        file.guard.sbd_disks = Some(disk.into_iter().map(Path::to_owned).collect());
-        file
+        let mut settings = tierce_rig::cluster::node_settings(n, 0..NODE_COUNT, dir, key);
+        settings.fence_agent_dir = agent.parent().map(Path::to_owned);
+        settings.guard.last_resort = GuardMode::On(LastResortSpec::Record(dir.join("record")));
+        settings.guard.margin_ms = 4_000;
+        settings.guard.sbd_disks = Some(disk.into_iter().map(Path::to_owned).collect());
+        settings
     });
     cluster.wait_for_all_nodes();
     cluster.edit_cib(0, |doc| {
@@ -49,7 +49,8 @@ fn start_sbd_site_with_device(disk: Option<&Path>, device_disk: Option<&Path>) -
         add_primitive(doc, resources, ("web", ["ocf", "heartbeat", "Dummy"]), &[], &[]);
     });
     let watchdogs_published = || {
-        (cluster.request(0, &["cib"])?.matches("watchdog-ms=").count() == NODE_COUNT).then_some(())
+        (cluster.call_node_cli(0, &["cib"])?.matches("watchdog-ms=").count() == NODE_COUNT)
+            .then_some(())
     };
     poll_until(WAIT_TIMEOUT, watchdogs_published)
         .unwrap_or_else(|| panic!("no watchdogs\n{}", cluster.diagnostics()));
@@ -104,8 +105,9 @@ fn frozen_node_resets_on_poison_pill_but_clean_shutdown_does_not() {
     admin::initialize_disk(&mut Disk::new(disk.device_path()), Duration::from_secs(4)).unwrap();
     let cluster = start_sbd_site(Some(disk.device_path()));
     let (host, _) = wait_for_service(&cluster, |_| true);
-    let trials = format!("{:?}", test_fence_devices(&control_socket(&cluster, host)).unwrap());
-    assert_eq!(trials.matches("it has power").count(), NODE_COUNT, "{trials}");
+    let test_results =
+        format!("{:?}", test_fence_devices(&control_socket(&cluster, host)).unwrap());
+    assert_eq!(test_results.matches("it has power").count(), NODE_COUNT, "{test_results}");
     signal_node(&cluster, host, Signal::SIGSTOP);
     assert_failover_after_reset(&cluster, host, "answered the pill");
 
@@ -142,7 +144,8 @@ fn device_on_cloned_disk_is_reported_and_gives_no_proof() {
     std::fs::write(copy.device_path(), std::fs::read(disk.device_path()).unwrap()).unwrap();
     let (host, _) = wait_for_service(&cluster, |_| true);
     let (other, node) = ((host + 1) % NODE_COUNT, tierce_rig::cluster::BmcCluster::node_name(host));
-    let reported = || cluster.request(other, &["cib"]).filter(|cib| cib.contains("do not show"));
+    let reported =
+        || cluster.call_node_cli(other, &["cib"]).filter(|cib| cib.contains("do not show"));
     poll_until(WAIT_TIMEOUT, reported)
         .unwrap_or_else(|| panic!("no report\n{}", cluster.diagnostics()));
     assert!(call_node(&control_socket(&cluster, other), FenceNode(node)).is_err());

@@ -57,7 +57,8 @@ fn service_stops_on_ticket_release_and_lease_expiry() {
     let cluster = TestCluster::new(0);
     cluster.wait_for_all_nodes();
     cluster.edit_cib(0, |doc| add_service_under_ticket(&cluster, doc));
-    let ticket = |n: usize, args: &[&str]| cluster.request(n, &[&["ticket", "t"], args].concat());
+    let ticket =
+        |n: usize, args: &[&str]| cluster.call_node_cli(n, &[&["ticket", "t"], args].concat());
     let hold = |n, term| {
         assert_eq!(ticket(n, &["hold", term, "3000"]).as_deref(), Some("done\n"));
     };
@@ -85,7 +86,8 @@ fn service_stops_on_ticket_release_and_lease_expiry() {
     assert!(started_at.elapsed() < Duration::from_secs(6), "{}", cluster.diagnostics());
 }
 
-/// The ticket is named `t`, and has `loss-policy=stop`.
+/// Adds the Dummy resource `web` and the fence devices, and makes `web` depend on the ticket `t`
+/// with `loss-policy=stop`.
 pub fn add_service_under_ticket(cluster: &TestCluster, doc: &mut Document) {
     add_service(cluster, doc);
     let configuration = doc.root().child("configuration").unwrap();
@@ -104,7 +106,7 @@ fn guard_stops_service_on_frozen_unfenceable_node() {
     let cluster = TestCluster::new(0);
     cluster.wait_for_all_nodes();
     cluster.edit_cib(0, |doc| add_service_under_ticket(&cluster, doc));
-    assert!(cluster.request(0, &["ticket", "t", "hold", "7", "4000"]).is_some());
+    assert!(cluster.call_node_cli(0, &["ticket", "t", "hold", "7", "4000"]).is_some());
     let (host, _) = wait_for_service(&cluster, |_| true);
     let holder = (0..NODE_COUNT).find(|n| *n != host).unwrap();
     cluster.machines.nodes[host].set_hung(true).unwrap();
@@ -116,7 +118,7 @@ fn guard_stops_service_on_frozen_unfenceable_node() {
     let frozen = Instant::now();
     while frozen.elapsed() < Duration::from_secs(6) {
         // The other nodes receive the renewals, but the frozen node does not.
-        cluster.request(holder, &["ticket", "t", "hold", "7", "4000"]);
+        cluster.call_node_cli(holder, &["ticket", "t", "hold", "7", "4000"]);
         std::thread::sleep(Duration::from_millis(200));
     }
     assert!(cluster.machines.nodes[host].lock_machine().is_on(), "nobody could switch it off");
@@ -141,7 +143,7 @@ fn dead_node_is_fenced_via_bmc_and_service_fails_over() {
     poll_until(WAIT_TIMEOUT, || cluster.node_state(first).filter(|s| s["quorate"] == true))
         .unwrap_or_else(|| panic!("it does not come back\n{}", cluster.diagnostics()));
 
-    let view = cluster.request(second, &["membership"]).unwrap();
+    let view = cluster.call_node_cli(second, &["membership"]).unwrap();
     let view: MembershipView = serde_json::from_str(&view).unwrap();
     assert!(
         view.quorate && view.nodes.iter().all(|node| node.absence_reason.is_none()),
@@ -247,10 +249,11 @@ fn operator_can_fence_confirm_down_and_power_on_node() {
     // With a hung BMC, only an operator can confirm that the node is off.
     let third = (0..NODE_COUNT).find(|n| *n != second).unwrap();
     let confirm_down = || {
-        let (node, by, note) = (name(second), "ada".to_owned(), "pulled both cords".to_owned());
+        let (node, operator, note) =
+            (name(second), "ada".to_owned(), "pulled both cords".to_owned());
         call_node(
             &socket(third),
-            ConfirmNodeDown { node, operator: by, note, ignore_power_state: false },
+            ConfirmNodeDown { node, operator, note, ignore_power_state: false },
         )
     };
     assert!(confirm_down().unwrap_err().to_string().contains("is in the ring"));
@@ -295,16 +298,13 @@ fn operator_can_fence_confirm_down_and_power_on_node() {
     let has_two_members =
         |state: &serde_json::Value| state["members"].as_array().unwrap().len() == 2;
     wait_for("a ring of two", WAIT_TIMEOUT, || cluster.node_state(third).filter(has_two_members));
-    // Without an earlier failed fencing, as after a cold start, a hung device must not delay the
-    // confirmation either.
+    // A hung device must not delay a confirmation even if no fencing of the node has been
+    // attempted, as is the case after a cold start of the site.
     cluster.machines.nodes[second].set_hung(true).unwrap();
     let requested_at = Instant::now();
-    let (node, by, note) = (name(second), "ada".to_owned(), "it has left".to_owned());
-    call_node(
-        &socket(third),
-        ConfirmNodeDown { node, operator: by, note, ignore_power_state: true },
-    )
-    .unwrap();
+    let (node, operator, note) = (name(second), "ada".to_owned(), "it has left".to_owned());
+    call_node(&socket(third), ConfirmNodeDown { node, operator, note, ignore_power_state: true })
+        .unwrap();
     assert!(requested_at.elapsed() < Duration::from_secs(3), "{:?}", requested_at.elapsed());
     cluster.machines.nodes[second].set_hung(false).unwrap();
     call_node(&socket(third), FenceNode(name(second))).unwrap();
@@ -349,11 +349,15 @@ fn failing_fence_device_is_reported_until_it_recovers() {
     wait_for_cib(&|cib| {
         findings(cib).iter().any(|finding| finding.text.contains("power-0 does not work"))
     });
-    let trials = test_fence_devices(&socket).unwrap();
-    let failed: Vec<_> = trials.iter().filter(|trial| !trial.passed).collect();
-    assert!(failed.len() == 2 && failed[0].subject.to_string() == "device power-0", "{trials:#?}");
+    let test_results = test_fence_devices(&socket).unwrap();
+    let failed: Vec<_> = test_results.iter().filter(|result| !result.passed).collect();
+    assert!(
+        failed.len() == 2 && failed[0].subject.to_string() == "device power-0",
+        "{test_results:#?}"
+    );
     std::fs::write(&password, tierce_rig::bmc::CREDENTIALS.1).unwrap();
-    // A monitor does not check the plug, so only another test clears a failed one.
+    // The periodic monitor clears the device's fault. The finding about the failed test stays until
+    // a new test passes, because a monitor does not check the node's plug.
     wait_for_cib(
         &|cib| matches!(&findings(cib)[..], [only] if only.text.contains("the last test")),
     );

@@ -24,31 +24,31 @@ pub fn wait_until<T>(
     found
 }
 
-pub fn default_plan(reboot_secs: u32, manager: ClusterStack) -> MultiNodeOptions {
+pub fn default_rig_options(reboot_secs: u32, manager: ClusterStack) -> MultiNodeOptions {
     let (tickets, profile) = (vec!["web".into()], "lan".into());
     MultiNodeOptions {
         tickets,
         timing_profile: profile,
         boot_delay_secs: reboot_secs,
         network_seed: 1,
-        manager,
+        cluster_stack: manager,
         ..MultiNodeOptions::default()
     }
 }
 
 /// Starts both sites and grants the ticket to the first. Also returns the machine that runs the
 /// service.
-pub fn start_serving(plan: &MultiNodeOptions) -> (MultiNodeRig, usize) {
-    start_serving_with(plan, "", "")
+pub fn start_serving(options: &MultiNodeOptions) -> (MultiNodeRig, usize) {
+    start_serving_with(options, "", "")
 }
 
 /// Like `start_serving`, with additional resources and constraints as XML.
 pub fn start_serving_with(
-    plan: &MultiNodeOptions,
+    options: &MultiNodeOptions,
     resources: &str,
     constraints: &str,
 ) -> (MultiNodeRig, usize) {
-    configure_and_grant(MultiNodeRig::start(plan).unwrap(), resources, constraints)
+    configure_and_grant(MultiNodeRig::start(options).unwrap(), resources, constraints)
 }
 
 /// Like `start_serving_with`, for sites that are already running.
@@ -80,12 +80,13 @@ fn ticket_survives_node_loss_and_moves_on_site_loss() {
     if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    let plan = default_plan(5, ClusterStack::Tierce);
-    let (sites, host) = start_serving(&plan);
+    let options = default_rig_options(5, ClusterStack::Tierce);
+    let (sites, host) = start_serving(&options);
     let term = sites.ticket_view(0, "web").unwrap().term;
     let (first, _) = sites.find_active_agent(0).unwrap();
 
-    // The node whose agent acts for the site loses its power.
+    // Cut the power of the active agent's node. Another node's agent must keep the ticket under the
+    // same term.
     sites.bmc(first).lock_machine().power_off();
     wait_until(&sites, "another agent acts", || {
         sites.find_active_agent(0).filter(|(n, _)| *n != first)
@@ -96,7 +97,7 @@ fn ticket_survives_node_loss_and_moves_on_site_loss() {
         assert_eq!(known, (Some(MEMBER_NAMES[0]), term), "{}", sites.log_tails());
         (ticket.state == TicketState::Held).then_some(())
     });
-    std::thread::sleep(Duration::from_secs(8)); // longer than any lease
+    std::thread::sleep(Duration::from_secs(8)); // Outlasts the dead agent's last lease.
     wait_until(&sites, "the service runs on", || {
         sites.machines_running_witness("web").first().copied()
     });
@@ -110,7 +111,7 @@ fn ticket_survives_node_loss_and_moves_on_site_loss() {
         );
     }
 
-    // The whole site loses power.
+    // Cut the power of the whole site. Now the other site must take over.
     for n in site_machines(0) {
         sites.bmc(n).lock_machine().power_off();
     }
@@ -130,7 +131,7 @@ fn stopped_service_is_reported_and_failed_start_moves_ticket() {
     if !has_prerequisites(&["/usr/lib/ocf/resource.d/heartbeat/Dummy"]) {
         return;
     }
-    let (sites, host) = start_serving(&default_plan(5, ClusterStack::Tierce));
+    let (sites, host) = start_serving(&default_rig_options(5, ClusterStack::Tierce));
     let set = |args: &[&str]| {
         let socket = sites.bmc(host).lock_machine().host_path("/run/tierce/site.sock").unwrap();
         let args: Vec<String> =
@@ -179,7 +180,7 @@ fn partitioned_site_is_fenced_when_ticket_requires_proof() {
     }
     let (sites, host) = start_serving(&MultiNodeOptions {
         requires_fencing: true,
-        ..default_plan(1, ClusterStack::Tierce)
+        ..default_rig_options(1, ClusterStack::Tierce)
     });
     sites.set_site_isolated(0, true);
     wait_until(&sites, "a machine of the other site runs it", || {
@@ -212,14 +213,15 @@ fn rolling_upgrade_does_not_move_ticket() {
     // `tests/run upgrade` sets this variable to the programs of an earlier release.
     let previous: Option<PathBuf> = std::env::var_os("TIERCE_PREVIOUS").map(Into::into);
     // The `wan` lease outlasts a hand-over even on a loaded test host.
-    let plan = MultiNodeOptions {
+    let options = MultiNodeOptions {
         previous_release_dir: previous,
         timing_profile: "wan".into(),
-        ..default_plan(0, ClusterStack::Tierce)
+        ..default_rig_options(0, ClusterStack::Tierce)
     };
-    let (mut sites, _) = start_serving(&plan);
+    let (mut sites, _) = start_serving(&options);
     let term = sites.ticket_view(0, "web").unwrap().term;
-    // docs/evidence/site.md reports manual runs with more rounds.
+    // `TIERCE_ROUNDS` repeats the upgrade, for the longer manual runs that docs/evidence/site.md
+    // reports.
     let rounds = std::env::var("TIERCE_ROUNDS").map_or(1, |n| n.parse().unwrap());
     for n in (0..rounds).flat_map(|_| site_machines(0)) {
         let starts_since = |before: usize| sites.witness("web").run_history().len() - before;
@@ -303,7 +305,7 @@ fn arbitrator_gives_quorum_to_one_half_of_split_site() {
     }
     let (sites, _) = start_serving(&MultiNodeOptions {
         allows_even_split: true,
-        ..default_plan(5, ClusterStack::Tierce)
+        ..default_rig_options(5, ClusterStack::Tierce)
     });
     let term = sites.ticket_view(0, "web").unwrap().term;
     let quorate = |n: usize| {
@@ -354,7 +356,8 @@ fn arbitrator_gives_quorum_to_one_half_of_split_site() {
         sites.log_tails()
     );
 
-    // One half of the site loses power.
+    // Cut the power of the first node, which has half of the site's votes. The other two must keep
+    // quorum with the arbitrator's help.
     sites.bmc(first).lock_machine().power_off();
     wait_until(&sites, "the other half goes on", || {
         let file = sites.node_config_path(first + 1);

@@ -1,3 +1,7 @@
+//! Site-wide exclusive locks, built on the ring's process groups.
+//!
+//! A claim joins the lock's group, and wins if it is the only member at that point. It then holds
+//! the lock while it keeps renewing a lease, which is derived from the node's quorum lease.
 //! [`wire`] defines the protocol between a node and the processes that use its locks.
 
 #![forbid(unsafe_code)]
@@ -18,7 +22,8 @@ pub struct ClaimId(u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClaimState {
     Joining,
-    /// The claim was alone in the group in this ring, but has no lease yet.
+    /// The claim was the only member of the lock's group when it joined in the given ring. It gets
+    /// its first lease from `LockTable::renew`.
     Won(RingId),
     /// The lease ends at this instant of `CLOCK_BOOTTIME`.
     Held(Duration),
@@ -42,8 +47,8 @@ fn group_name(kind: &str, name: &LockName) -> GroupName {
 impl LockTable {
     /// The caller must wait until all leases granted by the node's previous process have expired.
     pub fn new(local_id: NodeId) -> Self {
-        let (groups, claims, effects) = Default::default();
-        Self { local_id, groups, claims, last_claim_id: 0, ring_inputs: effects }
+        let (groups, claims, ring_inputs) = Default::default();
+        Self { local_id, groups, claims, last_claim_id: 0, ring_inputs }
     }
 
     pub fn poll_ring_input(&mut self) -> Option<Input> {
@@ -69,7 +74,8 @@ impl LockTable {
         }
     }
 
-    /// Decides pending claims (ALONE). Views must be passed in the ring's order.
+    /// Decides pending claims: a claim wins only if it is alone in its group when its join is
+    /// delivered. Views must be passed in the order in which the ring emits them.
     pub fn handle_group_view(&mut self, view: &GroupView) {
         let mut members = self.groups.remove(&view.group).unwrap_or_default();
         members.retain(|member| view.members.contains(member));
@@ -97,8 +103,8 @@ impl LockTable {
 
     /// Returns the end of the claim's lease, or `None` if the claim is lost for good.
     ///
-    /// `lent` comes from [`tierce_ring::Ring::lend_lease`], called after the claim was ordered.
-    /// `now` is read after that call.
+    /// `lent` must be the result of a [`tierce_ring::Ring::lend_lease`] call made after the ring
+    /// delivered the claim's join. `now` must be read after that call.
     pub fn renew(
         &mut self,
         claim: ClaimId,
@@ -115,7 +121,8 @@ impl LockTable {
         until
     }
 
-    /// Publishes the number by which the users of a lock know this node, or withdraws it.
+    /// Publishes this node's number in the application that uses the lock, such as its CTDB node
+    /// number. If `present` is false, withdraws the number.
     pub fn set_published_number(&mut self, name: &LockName, number: u32, present: bool) {
         let (group, process) = (group_name("user", name), number);
         self.ring_inputs.push_back(if present {

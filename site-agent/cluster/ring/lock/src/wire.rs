@@ -1,6 +1,7 @@
 //! The requests of a node's lock socket, and their responses.
 //!
-//! All instants are on `CLOCK_BOOTTIME`. Clients outlive an upgrade, so fields may only be added.
+//! All instants are on `CLOCK_BOOTTIME`. Fields may be added but never changed or removed, because
+//! clients keep running while the node is upgraded.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -8,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The helper is installed as a link to the node's binary.
+/// The file name of CTDB's cluster lock helper, which is installed as a link to the node's binary.
 pub const CTDB_HELPER_NAME: &str = "tierce-ctdb-lock";
 pub const MAX_LINE_BYTES: usize = 4096;
 const MAX_NAME_BYTES: usize = 100;
@@ -52,16 +53,20 @@ tierce_rpc_protocol::protocol! {
     GetLockStatus => LockStatus,
 }
 
-/// Takes the lock, or renews it. The response is the end of the lease. Hanging up releases it.
+/// Takes or renews the lock. The response is the instant at which the lease ends. Closing the
+/// connection releases the lock.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Acquire(pub LockName);
 
-/// Reads the state of a resource and its lock. It is never denied.
+/// Reads a lock's holder, and the deadlines that apply to the resource of the same name. This
+/// request is never denied.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct GetLockStatus {
     /// The name of both the resource and the lock.
     pub name: LockName,
-    /// The number by which the lock's users know this node. It lasts until the client hangs up.
+    /// This node's number in the client's application, such as its CTDB node number. Until the
+    /// client disconnects, all nodes report it as `LockHolder::published_number` whenever this node
+    /// holds the lock.
     pub publish: Option<u32>,
 }
 
@@ -76,7 +81,8 @@ pub enum Denied {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockStatus {
-    /// No ring without this node is quorate before then. `None`: this node has no quorum.
+    /// The end of this node's quorum lease: no ring without this node can become quorate earlier.
+    /// `None` if this node has no quorum.
     #[serde(rename = "quorum")]
     pub quorum_deadline: Option<Duration>,
     /// The earliest expiry among the resource's tickets. `None` if the resource needs no ticket.
@@ -93,7 +99,8 @@ pub struct LockHolder {
     /// Unique only among the claims of one node.
     #[serde(rename = "claim")]
     pub claim_id: u32,
-    /// The number by which the lock's users know the holder's node, if a client has published one.
+    /// The application's own number for the holder's node, such as its CTDB node number. `None`
+    /// unless a client on that node has set `GetLockStatus::publish`.
     #[serde(rename = "number")]
     pub published_number: Option<u32>,
 }

@@ -1,4 +1,5 @@
-//! Real rings on virtual time, with cuts, freezes and restarts. `TIERCE_LOCK_SEEDS` sets the count.
+//! Tests the locks on real rings in virtual time, with random link cuts, freezes and restarts.
+//! `TIERCE_LOCK_SEEDS` sets the number of runs.
 #![allow(clippy::unwrap_used)] // all of it is test code
 
 use std::collections::{BTreeSet, VecDeque};
@@ -20,7 +21,7 @@ struct SimNode {
     reachable: BTreeSet<usize>,
     persisted_seq: u64,
     frozen_until_ms: u64,
-    /// Only the lock table stalls. The ring keeps running.
+    /// Until this time, the lock table and its client are not stepped, but the ring keeps running.
     locks_stalled_until_ms: u64,
     claim: Option<ClaimId>,
 }
@@ -56,7 +57,8 @@ struct Simulation {
     rng: Random,
     nodes: Vec<SimNode>,
     cut_links: BTreeSet<(usize, usize)>,
-    /// One for each node's client. A client keeps relying on its lease when the node restarts.
+    /// The end of the lock lease of each node's client. It is kept outside `SimNode`, because a
+    /// client still relies on its lease when its node restarts.
     lease_deadlines: Vec<Duration>,
     grant_times_ms: Vec<u64>,
 }
@@ -72,7 +74,7 @@ impl Simulation {
             2 => self.cut_links.extend([(n, other), (other, n)]),
             3 => {
                 self.nodes[n].frozen_until_ms =
-                    self.nodes[n].frozen_until_ms.max(now_ms + self.rng.below(700))
+                    self.nodes[n].frozen_until_ms.max(now_ms + self.rng.below(700));
             }
             4 => {
                 let start = now_ms + TIMING.vote_binding().as_millis() as u64;

@@ -26,7 +26,7 @@ const ATTEMPTS_PER_ALARM: u32 = 10;
 #[derive(Debug, Default)]
 pub(super) struct Connectivity {
     pub(super) reports: BTreeMap<NodeId, NodeReport>,
-    /// As reported by the links.
+    /// The peers that the transport reports as reachable, through `Input::Reachability`.
     pub(super) reachable: NodeSet,
     /// Nodes that have sent no ring packet since their link changed or a consensus timeout passed.
     pub(super) unresponsive: NodeSet,
@@ -51,7 +51,7 @@ pub(super) struct GatherState {
     /// A node whose report is no newer than this at `consensus_deadline` counts as unresponsive.
     versions_at_last_timeout: BTreeMap<NodeId, ReportVersion>,
     pub(super) consensus_deadline: Time,
-    /// Counted since the last operational ring.
+    /// The number of attempts to form a ring since one was last operational.
     pub(super) attempts: u32,
 }
 
@@ -96,7 +96,8 @@ impl Ring {
     fn next_local_report(&mut self) -> NodeReport {
         self.report_counter += 1;
         let forming = self.forming.as_ref().map(|n| n.id.seq);
-        // This node's quorum lease is for the ring that it was last in; see `quorum_lease`.
+        // Compute up to which ring this node has given up its quorum lease. Exclude any ring on
+        // which it has a lease, may still acquire one, or has lent one.
         let released_up_to =
             if self.quorum_lease.deadline().is_some() || self.phase == Phase::Operational {
                 self.current.id.seq.saturating_sub(1)
@@ -186,7 +187,7 @@ impl Ring {
         }
     }
 
-    /// Any packet counts, even a malformed one.
+    /// Called for every packet from `from`. Even a malformed packet shows that its process runs.
     pub(super) fn mark_responsive(&mut self, now: Time, from: NodeId) {
         if self.connectivity.unresponsive.remove(&from)
             && self.connectivity.reachable.contains(&from)
@@ -206,8 +207,9 @@ impl Ring {
         let mut updated = NodeSet::new();
         for packed in &join.reports {
             if packed.node == self.local_id() && packed.version > self.report_version() {
-                // This node sent that report before it lost its disk. Continue from that version,
-                // because the others ignore older ones.
+                // A peer relays a report of this node that is newer than the local version, so this
+                // node must have lost its stored state. Continue from that version, because the
+                // peers ignore older reports.
                 self.incarnation = packed.version.incarnation;
                 self.report_counter = packed.version.counter;
                 self.schedule_join(now);
@@ -248,7 +250,7 @@ impl Ring {
                 let members = &self.current.members;
                 let member_left = updated
                     .iter()
-                    .any(|n| members.contains(n) && self.has_left(self.current.id, *n));
+                    .any(|n| members.contains(n) && self.has_left_ring(self.current.id, *n));
                 let has_better_clique = !self.connectivity.clique.iter().eq(members)
                     && self.connectivity.clique.contains(&from);
                 if member_left || (sender_is_gathering && has_better_clique) {
@@ -264,7 +266,7 @@ impl Ring {
                     let report = &self.connectivity.reports[n];
                     let proposes_other =
                         report.proposal.as_ref().is_some_and(|p| !p.iter().eq(&members));
-                    self.has_left(id, *n)
+                    self.has_left_ring(id, *n)
                         || (id.representative == self.local_id() && proposes_other)
                 };
                 if updated.iter().any(|n| members.contains(n) && refuses(n)) {
@@ -286,10 +288,12 @@ impl Ring {
         connectivity.last_visit_at = now;
     }
 
-    /// True if the clique differs from the operational ring and has settled. The token must also
-    /// have circulated steadily, because the links of a paused member look cut until shortly after
-    /// it resumes, and only the token timeout should exclude that member.
-    pub(super) fn should_reform(&self, now: Time) -> bool {
+    /// True if the operational ring should be replaced, because the computed clique differs from
+    /// its members and has stopped changing.
+    ///
+    /// The token must also have circulated steadily for a while. After a member has paused briefly,
+    /// its links still look cut for a moment, and that must not exclude it.
+    pub(super) fn should_form_new_ring(&self, now: Time) -> bool {
         let (connectivity, settle) = (&self.connectivity, self.settings.timing.settle_time());
         let settled = (now >= connectivity.clique_changed_at + settle
             || now >= connectivity.diverged_at + settle * 4)
@@ -299,8 +303,9 @@ impl Ring {
             && settled
     }
 
-    /// A member also counts as having left if it has entered a later ring or is gathering.
-    fn has_left(&self, ring: RingId, node: NodeId) -> bool {
+    /// True if `node` has announced its departure, has entered a ring later than `ring`, or has
+    /// abandoned `ring` to gather.
+    fn has_left_ring(&self, ring: RingId, node: NodeId) -> bool {
         self.connectivity.reports.get(&node).is_some_and(|r| {
             r.has_left
                 || r.highest_ring_seq > ring.seq
@@ -327,7 +332,8 @@ impl Ring {
         Some(changed)
     }
 
-    /// Persists a new range when half of the last one is used, so that no ring waits for the disk.
+    /// Reserves more ring sequence numbers on disk once half of the last reservation is used, so
+    /// that forming a ring need not wait for the disk.
     pub(super) fn reserve_ring_seqs(&mut self) {
         let highest_seq = self
             .connectivity
@@ -368,7 +374,8 @@ impl Ring {
             && self.quorum_lease.deadline().is_some()
             && !self.would_be_quorate(&self.connectivity.clique)
         {
-            // The others need not wait for this lease to expire.
+            // The next ring will not be quorate. Release the lease now and announce that, so that
+            // other nodes need not wait for it to expire.
             self.lose_quorum(QuorumReason::TooFewVotes);
             self.schedule_join(now);
         }
@@ -421,7 +428,8 @@ impl Ring {
         if excludes_reachable && now < self.connectivity.clique_changed_at + timing.settle_time() {
             return false;
         }
-        // When a site starts, the links need a moment. Do not form a ring with half of it.
+        // When the whole site starts, its links come up one by one. Wait up to one token timeout
+        // for all nodes, rather than form a ring with only some of them.
         let is_cold_start =
             clique.iter().all(|n| reports[n].ring.seq == reports[n].version.incarnation);
         !is_cold_start

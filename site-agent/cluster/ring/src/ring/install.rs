@@ -76,7 +76,8 @@ impl Ring {
         self.report_votes_mismatch();
     }
 
-    /// The members' earlier reports are outdated, because the members are in this ring now.
+    /// Updates the members' stored reports to show them in the new ring. The reports were sent
+    /// during gathering, so they still carry a proposal and the previous ring.
     fn refresh_member_reports(&mut self) {
         for n in &self.current.members {
             if let Some(report) = self.connectivity.reports.get_mut(n) {
@@ -121,8 +122,6 @@ impl Ring {
         };
         self.current.member_states.iter().map(member).collect()
     }
-
-    // ----- messages ----------------------------------------------------------------------
 
     /// Stops at the first gap, or at the first safe frame that some member may still lack.
     pub(super) fn deliver_ready_frames(&mut self) {
@@ -190,8 +189,6 @@ impl Ring {
         }
     }
 
-    // ----- quorum ------------------------------------------------------------------------
-
     pub(super) fn evaluate_voters(
         &self,
         voters: &[Voter],
@@ -230,8 +227,9 @@ impl Ring {
         )
     }
 
-    /// An almost formed ring waits if it will be quorate once its votes are free. That spares its
-    /// members an inquorate view in between.
+    /// True if the forming ring lacks quorum only because some votes are still bound to an earlier
+    /// ring. Its installation is then delayed, so that the members do not see a brief inquorate
+    /// view.
     pub(super) fn should_wait_for_bound_votes(&self, token: &Token) -> bool {
         let Some(forming) = self.forming.as_ref().filter(|_| token.stage == Stage::Closing) else {
             return false;
@@ -276,7 +274,8 @@ impl Ring {
         if self.quorum.quorate {
             self.last_quorate_members = self.current.members.iter().copied().collect();
             self.is_waiting_for_all = false;
-            // It is enough that one member has seen all nodes.
+            // A quorate ring ends `wait_for_all` for every member, including those that have not
+            // seen all nodes themselves.
             self.current.member_states.values_mut().for_each(|s| s.is_waiting_for_all = false);
             self.lower_votes_at =
                 self.settings.vote_rules.last_man_standing.map(|window| now + window);

@@ -68,7 +68,8 @@ pub struct Ring {
     outbox: Outbox,
     /// This node's state and the old ring's frames, to be sent while a ring is forming.
     recovery_outbox: Outbox,
-    /// The senders whose messages in `current` must be delivered even after a gap (`install`).
+    /// The senders whose messages in `current` must be delivered even if an earlier frame is lost
+    /// for good. See step 3 in the documentation of the `install` module.
     obligation_set: NodeSet,
     groups: ProcessGroups,
     app_state: Bytes,
@@ -113,7 +114,8 @@ impl Ring {
         let persisted_seq = persisted_seq.min(MAX_SEQ / 2);
         let incarnation = persisted_seq + 1;
         let alone = NodeSet::from([local_id]);
-        // Start from a singleton ring, so that this node shares its previous ring with no other.
+        // Start in a ring of this node alone. No other node has that previous ring, so none assumes
+        // that it has delivered the same messages as this one.
         let current =
             RingState::new(RingId { seq: incarnation, representative: local_id }, &alone, local_id);
         let quorum = Quorum {
@@ -185,7 +187,8 @@ impl Ring {
         if overdue > self.settings.timing.token_timeout / 2 {
             self.effects.push_back(Effect::Alarm(Alarm::Paused(overdue)));
         }
-        // Do this first: a node that was paused must not act on an expired lease.
+        // Check the lease before handling the input, because it may have expired while the process
+        // was paused.
         if self.lease_deadline().is_some_and(|until| until <= now) {
             self.lose_quorum(QuorumReason::NoRing);
         }
@@ -350,14 +353,15 @@ impl Ring {
             self.lose_quorum(QuorumReason::Left);
             self.phase = Phase::Left;
             self.forming = None;
-            // Announce three times in case of loss. Otherwise the others wait for the token
-            // timeout.
+            // Announce the departure three times, because packets can be lost. If no announcement
+            // arrives, the other nodes have to wait for the token timeout.
             (0..3).for_each(|_| self.broadcast_join(now));
             self.effects.push_back(Effect::Left);
         }
     }
 
-    /// Called on every token visit; implements BELIEF and BOUND of `quorum_lease`.
+    /// Called on every token visit. Implements the rules BELIEF and BOUND, which the `quorum_lease`
+    /// module describes.
     fn renew_lease_and_bind_vote(&mut self, now: Time) {
         let timing = self.settings.timing;
         let quorate =
@@ -382,9 +386,9 @@ impl Ring {
         })
     }
 
-    /// Lends the quorum lease to a process that would not hear if it ended early. Returns the ring
-    /// and the end of the lease. The other nodes wait for that time, as they do for this node's own
-    /// lease.
+    /// Lends the quorum lease to another process, which may rely on it until it ends. This node
+    /// then does not release the lease early, because that process might not learn of it in time.
+    /// Returns the ring and the end of the lease, or `None` without quorum.
     pub fn lend_lease(&mut self, now: Time) -> Option<(RingId, Time)> {
         let until = self.quorate_until(now)?;
         self.lent_lease = Some(LentLease { ring_seq: self.current.id.seq, expires_at: until });

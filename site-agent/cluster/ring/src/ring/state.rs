@@ -23,7 +23,7 @@ pub(super) struct RingState {
     pub(super) reassembler: Reassembler,
     pub(super) member_states: BTreeMap<NodeId, MemberState>,
     pub(super) stage: Stage,
-    /// The last frame of the state exchange. Known from `Stage::Closing` on.
+    /// The number of the last frame sent in `Stage::Exchange`. `None` before `Stage::Closing`.
     pub(super) last_recovery_seq: Option<u64>,
     pub(super) has_sent_state: bool,
     pub(super) has_queued_old_frames: bool,
@@ -42,12 +42,14 @@ pub(super) struct RingState {
     pub(super) unacked_token: Option<UnackedToken>,
     /// The token was resent ahead of its timer, because the predecessor retransmitted its own.
     pub(super) has_resent_early: bool,
-    /// Measured only on rotations during which the token was not held.
+    /// How long the token took to go round the ring. Rotations of an idle ring are not measured if
+    /// the representative may have held the token.
     pub(super) rotation_time: Duration,
     /// The ring is considered broken if the token has not returned by this time.
     pub(super) token_deadline: Option<Time>,
     pub(super) held_token: Option<HeldToken>,
-    /// A node wants to send, so the token is not held next time.
+    /// Set when a node has something to send. The representative then forwards the token instead of
+    /// holding it.
     pub(super) is_token_wanted: bool,
     /// Copied from the token at its last visit.
     pub(super) member_progress: Vec<MemberProgress>,
@@ -172,7 +174,8 @@ impl RingState {
             .collect()
     }
 
-    /// The senders whose messages of the old ring must be delivered after a gap: see `install`.
+    /// Returns the senders whose messages in `old_ring` must be delivered even if an earlier frame
+    /// is lost for good. See step 3 in the documentation of the `install` module.
     pub(super) fn obligation_set(&self, old_ring: RingId) -> NodeSet {
         let transitional = self.members_from(old_ring);
         let states = transitional.iter().filter_map(|n| self.member_states.get(n));
@@ -235,8 +238,11 @@ impl RingState {
         token.retransmit_requests.extend(missing);
     }
 
-    /// The token carries the vote's remaining time, written after this node last forwarded the
-    /// token. Counting from `forwarded_at` therefore never overestimates the deadline.
+    /// Updates the local deadline of the arbitrator's vote from the token, and writes the remaining
+    /// time back into the token.
+    ///
+    /// The token's value was written at some moment after this node last forwarded it. Counting
+    /// from `forwarded_at` therefore never overestimates the deadline.
     pub(super) fn sync_arbitrator_vote(&mut self, now: Time, token: &mut Token) {
         if let Some(forwarded_at) = self.forwarded_at.filter(|_| token.arbitrator_vote_ms > 0) {
             let until = forwarded_at + Duration::from_millis(token.arbitrator_vote_ms.into());

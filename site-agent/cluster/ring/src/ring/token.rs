@@ -5,8 +5,9 @@
 //! before it delivers anything. After two idle rotations, the representative holds the token
 //! briefly. A node that wants to send requests it with a wake packet.
 //!
-//! For each member, the token records the frame up to which that member has everything. The minimum
-//! is what all members have. Safe delivery needs nothing more.
+//! For each member, the token records the number up to which that member has received all frames.
+//! Every member has the frames up to the lowest of these numbers, so safe messages up to there can
+//! be delivered.
 //!
 //! The same token forms a ring, in stages:
 //! 1. Every node enters.
@@ -14,7 +15,7 @@
 //! 3. Every node confirms that it has everything.
 //! 4. A node that then sees the ring open installs it (`install`).
 //!
-//! A loss at any stage leads back to `gather`, and leaves the old ring unchanged.
+//! If the token is lost at any stage, the node returns to `gather`, with the old ring unchanged.
 
 use core::time::Duration;
 
@@ -48,7 +49,8 @@ impl Ring {
                 && !state.has_resent_early
                 && let Some(unacked) = &mut state.unacked_token
             {
-                // The predecessor retransmitted, so the token may have been lost after this node.
+                // The predecessor has resent the token, so it has seen no progress since. The copy
+                // that this node forwarded may have been lost, so resend it now.
                 unacked.resend_at = now;
                 state.has_resent_early = true;
                 self.check_token_timeouts(now);
@@ -67,7 +69,8 @@ impl Ring {
             return;
         }
         if token.ring.seq > self.reserved_seq {
-            // The token will be retransmitted, and by then the reservation should be durable.
+            // The ring's number is not reserved on disk yet, so drop the token. It will be
+            // retransmitted, and by then the reservation should be durable.
             return self.reserve_ring_seqs();
         }
         if self.phase == Phase::Forming {
@@ -163,7 +166,7 @@ impl Ring {
         if self.phase == Phase::Operational {
             self.deliver_ready_frames();
             self.reevaluate_quorum(now);
-            if self.should_reform(now) {
+            if self.should_form_new_ring(now) {
                 self.start_gathering(now, "connectivity between the nodes changed");
             }
         }
@@ -346,7 +349,8 @@ impl Ring {
         let idle_visits = usize::from(token.idle_visits);
         let hold_time = match token.stage {
             Stage::Open if idle_visits >= 2 * member_count => timing.token_hold_time(),
-            // The ring only waits for the quorum leases of absent nodes to expire.
+            // An idle ring in this stage is just waiting for the quorum leases of absent nodes to
+            // expire, so slow the token down.
             Stage::Closing if idle_visits >= member_count => timing.settle_time() / 4,
             _ => Duration::ZERO,
         };
@@ -367,8 +371,8 @@ impl Ring {
         state.forwarded_at = Some(now);
         let timeout = if forming { timing.token_timeout / 2 } else { timing.token_loss_timeout() };
         state.token_deadline = Some(now + timeout);
-        // Other members cannot tell whether the representative holds the token, so they resend
-        // later.
+        // In an idle ring, the token may be slow to return because the representative holds it. So
+        // the other members wait longer before they resend it.
         let may_be_held = idle_visits >= member_count && state.id.representative != local_id;
         let max_delay = timing.token_hold_time() * 2;
         let resend_delay = if may_be_held {
@@ -401,8 +405,8 @@ impl Ring {
                 self.deliver_ready_frames();
             }
         } else if self.phase == Phase::Gathering && data.ring == self.current.id {
-            // Late frames still count, because this node has not sent its state to the next ring
-            // yet.
+            // Keep late frames of the broken ring. That is safe because this node has not yet told
+            // the next ring which frames it has.
             let members = &self.current.members;
             let known = data.frames.into_iter().filter(|f| members.contains(&f.sender));
             known.for_each(|f| self.current.buffer.insert(f));

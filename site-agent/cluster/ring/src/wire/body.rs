@@ -15,13 +15,14 @@ pub(crate) enum MessageBody {
     App { tag: u64, group: Option<GroupName>, payload: Bytes },
     /// A process joins a group or leaves it.
     GroupChange { group: GroupName, process: u32, is_join: bool },
-    /// The configuration of a member changed.
+    /// The sender has reloaded its settings, and announces its current vote counts.
     VotesChanged { votes: u32, expected_votes: u32 },
     /// Sent once by every member while a ring is forming.
     State(MemberState),
 }
 
-/// The input from which all members of a new ring derive the same recovery, groups and quorum.
+/// The state that each member announces while a ring is forming. From these announcements, all
+/// members compute the same frames to recover, group memberships and quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberState {
     pub(crate) previous_ring: RingId,
@@ -29,7 +30,8 @@ pub(crate) struct MemberState {
     pub(crate) received_up_to: u64,
     /// Every member of `previous_ring` is known to have all frames up to this number.
     pub(crate) stable_up_to: u64,
-    /// The senders whose messages the member must deliver even after a gap (see `install`).
+    /// The senders whose messages the member must deliver even if an earlier frame is lost for
+    /// good. See step 3 in the documentation of `ring::install`.
     pub(crate) obligation_set: NodeSet,
     pub(crate) votes: u32,
     pub(crate) expected_votes: u32,
@@ -125,7 +127,8 @@ fn put_nodes(out: &mut Vec<u8>, nodes: &NodeSet) {
 }
 
 fn decode_nodes(r: &mut Reader) -> Result<NodeSet, DecodeError> {
-    // Old members may have left the configuration meanwhile, so there may be more than fit a ring.
+    // Allow more than `MAX_NODES`, because these sets can include former members that have since
+    // been removed from the configuration.
     let n = r.read_count(4, 4 * MAX_NODES)?;
     (0..n).map(|_| r.read_u32().map(NodeId)).collect()
 }

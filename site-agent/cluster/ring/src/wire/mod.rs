@@ -35,8 +35,9 @@ pub(crate) enum Packet {
     Wake(RingId),
 }
 
-/// The sender's own report comes first. Node sets stay packed as bit masks, because most incoming
-/// reports are already known and never need unpacking.
+/// A join message, which carries the sender's own report followed by those that it relays. Node
+/// sets stay packed as bit masks, because most incoming reports are already known and never need
+/// unpacking.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Join {
     /// Maps bit positions to node ids, in ascending order.
@@ -77,7 +78,8 @@ pub(crate) struct NodeReport {
     pub(crate) proposal: Option<NodeSet>,
     /// The node's last installed ring.
     pub(crate) ring: RingId,
-    /// Includes rings that the node entered but never installed.
+    /// The highest sequence number of any ring that the node has entered, even if it never
+    /// installed that ring.
     pub(crate) highest_ring_seq: u64,
     /// The node has no quorum lease on any ring up to this sequence number, and never will again.
     pub(crate) lease_released_up_to: u64,
@@ -133,7 +135,8 @@ pub(crate) struct MemberProgress {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DataPacket {
     pub(crate) ring: RingId,
-    /// The token's hop count at the time of sending. Implicitly acknowledges the token.
+    /// The token's hop count when this packet was sent. It shows earlier holders that the token has
+    /// moved on, so they need not resend it.
     pub(crate) hop: u64,
     pub(crate) frames: Vec<Frame>,
 }
@@ -208,8 +211,6 @@ impl Join {
         }
     }
 }
-
-// ----- writing ---------------------------------------------------------------------------
 
 impl Packet {
     pub(crate) fn encode(&self) -> Bytes {
@@ -316,8 +317,6 @@ fn put_frame(out: &mut Vec<u8>, f: &Frame) {
     out.put_u32(f.fragment.len() as u32);
     out.put_slice(&f.fragment);
 }
-
-// ----- reading ---------------------------------------------------------------------------
 
 impl Packet {
     /// Safe to call on untrusted input.

@@ -1,4 +1,5 @@
-//! Fuzzes the decoders. `tests/hostile.rs` feeds such packets to whole nodes.
+//! Fuzzes the packet and message decoders in isolation. `tests/hostile.rs` sends fuzzed packets to
+//! a running ring.
 
 use std::collections::BTreeMap;
 

@@ -30,7 +30,7 @@ pub(crate) struct SimConfig {
     pub(crate) token_timeout_ms: u64,
     pub(crate) vote_rules: VoteRules,
     pub(crate) datagram_bytes: usize,
-    /// One way; both bounds are inclusive.
+    /// The minimum and maximum one-way latency, both inclusive.
     pub(crate) latency_range_us: (u64, u64),
     pub(crate) loss_per_mille: u64,
     pub(crate) duplicate_per_mille: u64,
@@ -80,7 +80,8 @@ struct LinkState {
 pub(crate) struct SimNode {
     pub(crate) ring: Option<Ring>,
     persisted_seq: u64,
-    /// The lease's end on this node's clock, and the view that the borrower relies on.
+    /// The quorum lease lent to another process: its end on this node's clock, and the view for
+    /// which it was lent.
     lent_lease: Option<(Time, View)>,
     incarnation: u64,
     submitted_count: u64,
@@ -96,7 +97,7 @@ pub(crate) struct SimNode {
     pub(crate) views: Vec<(u64, View)>,
     pub(crate) groups: BTreeMap<GroupName, Vec<GroupMember>>,
     pub(crate) alarms: Vec<Alarm>,
-    /// From submission to local delivery.
+    /// The time from submission to local delivery of this node's latest delivered message, in ns.
     pub(crate) last_delivery_latency: u64,
     submitted_at: BTreeMap<u64, u64>,
 }
@@ -107,7 +108,7 @@ pub(crate) struct Simulation {
     pub(crate) rng: Random,
     pub(crate) nodes: BTreeMap<NodeId, SimNode>,
     pub(crate) configured_nodes: BTreeSet<NodeId>,
-    /// Directed: (sender, receiver).
+    /// Each (sender, receiver) pair blocks packets in that direction only.
     pub(crate) cut_links: BTreeSet<(NodeId, NodeId)>,
     /// Gets the sender and the packet, and returns true to drop it. Applies on top of random loss.
     pub(crate) drop_filter: Option<fn(NodeId, &[u8]) -> bool>,
@@ -125,7 +126,7 @@ pub(crate) struct Simulation {
 
 impl Simulation {
     pub(crate) fn new(config: SimConfig) -> Self {
-        let mut world = Self {
+        let mut sim = Self {
             now: MS,
             rng: Random::new(config.seed),
             nodes: BTreeMap::new(),
@@ -142,10 +143,10 @@ impl Simulation {
             is_tracing: std::env::var_os("RING_TRACE").is_some(),
             config,
         };
-        for n in world.configured_nodes.clone() {
-            world.start_node(n);
+        for n in sim.configured_nodes.clone() {
+            sim.start_node(n);
         }
-        world
+        sim
     }
 
     pub(crate) fn settings(&self, local_id: NodeId) -> Settings {
@@ -167,8 +168,6 @@ impl Simulation {
         let skew = i128::from(at) * i128::from(n.clock_drift_ppm) / 1_000_000;
         Time::from_nanos((i128::from(at) + skew + i128::from(n.clock_offset)) as u64)
     }
-
-    // ----- faults and inputs ---------------------------------------------------------------
 
     /// A restarted node keeps only its persisted ring sequence number.
     pub(crate) fn start_node(&mut self, id: NodeId) {
@@ -284,8 +283,6 @@ impl Simulation {
         }
         self.step_node(id, input);
     }
-
-    // ----- time ----------------------------------------------------------------------------
 
     pub(crate) fn run_for(&mut self, duration: u64) {
         self.run_until(self.now + duration, |_| false);
@@ -514,7 +511,8 @@ impl Simulation {
         }
     }
 
-    /// Only nodes with an even id lend their lease, so that runs cover both cases.
+    /// Lends the node's quorum lease if its id is even, so that each run has nodes that lend and
+    /// nodes that do not.
     fn lend_lease(&mut self, id: NodeId) {
         let local = self.local_time(id, self.now);
         let node = self.node_mut(id);
@@ -592,8 +590,6 @@ impl Simulation {
             eprintln!("{:>10.3} {id:>3} {message}", self.now as f64 / MS as f64);
         }
     }
-
-    // ----- queries -------------------------------------------------------------------------
 
     /// True if exactly these nodes are operational in one ring, and agree on its quorum.
     pub(crate) fn is_ring_formed(&self, ids: &[NodeId]) -> bool {

@@ -32,7 +32,8 @@ struct Incarnation {
     started_at: u64,
     ring: Option<RingId>,
     delivered: BTreeSet<MessageId>,
-    /// Keyed by sender and sender's incarnation. Used to check FIFO order.
+    /// The number of the last delivered message from each (sender, incarnation). Used to check FIFO
+    /// order.
     last_delivered: BTreeMap<(NodeId, u64), u64>,
     logs_by_ring: BTreeMap<RingId, DeliveryLog>,
 }
@@ -43,7 +44,8 @@ pub(crate) struct Oracle {
     /// The sender's ring, delivery count and last delivered sequence number at submission. Used to
     /// check causal order.
     causal_predecessors: BTreeMap<MessageId, (RingId, usize, u64)>,
-    /// `positions` and its inverse `messages_by_position` must be the same on all nodes.
+    /// The (ring, sequence number) at which each message was first delivered. All other nodes must
+    /// deliver it at the same position.
     positions: BTreeMap<MessageId, (RingId, u64)>,
     messages_by_position: BTreeMap<(RingId, u64), MessageId>,
     ring_members: BTreeMap<RingId, (NodeSet, u64)>,

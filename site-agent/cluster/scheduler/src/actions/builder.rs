@@ -32,7 +32,7 @@ impl<'a> Transition<'a> {
             pseudo: false,
             migratable: false,
             always_in_graph: false,
-            is_gate: false,
+            needs_only_some_inputs: false,
             min_runnable_inputs: 0,
             target_rc: None,
             meta: Vec::new(),
@@ -42,7 +42,7 @@ impl<'a> Transition<'a> {
             reschedule: false,
             implied_by_fencing: false,
             is_migration_step: false,
-            is_placeholder: false,
+            is_blocking_placeholder: false,
             predecessors: Vec::new(),
             successors: Vec::new(),
         }
@@ -129,7 +129,8 @@ impl<'a> Transition<'a> {
         ix
     }
 
-    /// Like `ensure_op`, for a collective's pseudo action, which has no node.
+    /// Finds or creates a pseudo action of a group, clone or bundle, which has no node. An existing
+    /// one can become required, but never optional again.
     pub(crate) fn ensure_pseudo_op(&mut self, rsc: RscIx, task: Task, optional: bool) -> ActIx {
         if let Some(ix) = self.find_action(rsc, task, None) {
             if !optional {
@@ -146,8 +147,8 @@ impl<'a> Transition<'a> {
         ix
     }
 
-    /// Checks node state, fencing and quorum. A stop on an unreachable node also marks that node
-    /// for fencing.
+    /// Marks `action` unrunnable if the node's state, fencing or quorum rule it out. A stop on an
+    /// unreachable node also marks that node for fencing.
     fn evaluate_runnable(&mut self, action: &mut Action<'a>, rsc: RscIx) {
         let Some(node) = action.node else {
             action.runnable = false;
@@ -190,7 +191,7 @@ impl<'a> Transition<'a> {
                 let demote = self.options.no_quorum_policy == NoQuorumPolicy::Demote;
                 // Without quorum, a changed definition stops the resource but does not restart it.
                 if resource.running_on.is_empty()
-                    || self.redefinitions[rsc].restart_reason.is_some()
+                    || self.restart_or_reload[rsc].restart_reason.is_some()
                     || (action.task != Task::Start && self.placement[rsc].next_role > resource.role)
                     || (demote && action.task == Task::Promote)
                 {

@@ -239,8 +239,9 @@ impl Transition<'_> {
         }
     }
 
-    /// Idle instances are not in the graph and cannot pass an ordering on. The instance is
-    /// therefore linked to each predecessor back to the nearest one with a scheduled action.
+    /// Makes `instance` start after the `earlier` instances and stop before them. An edge to its
+    /// direct predecessor is not enough, because an instance with nothing to do is left out of the
+    /// graph and would break the chain.
     fn order_after_earlier_instances(&mut self, instance: RscIx, earlier: &[RscIx]) {
         let op = |rsc: RscIx, task: Task| OrderEndpoint::Operation(rsc, task, 0);
         let Some(last) = earlier.last().copied() else { return };

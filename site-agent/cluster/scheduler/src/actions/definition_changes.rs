@@ -1,4 +1,4 @@
-//! Changed definitions: the configured parameters differ from those in the history.
+//! Handles resources and operations whose configuration differs from what their history recorded.
 //!
 //! A changed parameter restarts a resource, or reloads it if the agent supports that. A recurring
 //! operation is cancelled if it is no longer configured, and restarted if it has changed.
@@ -31,9 +31,10 @@ fn only_secrets_differ(entry: &HistoryEntry<'_>, params: &Params) -> bool {
 }
 
 impl<'a> Transition<'a> {
-    /// Compares operation history with the configuration. Also registers the active recurring
-    /// monitors as optional actions.
-    pub(crate) fn check_definition_changes(&mut self) {
+    /// Registers the running recurring monitors as optional actions, and reschedules those whose
+    /// failure has expired. Then schedules what changed definitions require, and the clearing of
+    /// fail counts that unpacking asked for.
+    pub(crate) fn reconcile_history_with_config(&mut self) {
         for op in self.active_recurring_ops.clone() {
             if op.task == Task::Monitor {
                 self.ensure_op(op.rsc, Task::Monitor, op.interval_ms, Some(op.node), true);
@@ -52,15 +53,17 @@ impl<'a> Transition<'a> {
             if self.rscs[rsc].kind != ResourceKind::Primitive {
                 continue;
             }
-            // Skip nodes that cannot run resources, except those in maintenance.
+            // Nodes that cannot run resources are skipped. A node in maintenance is still checked,
+            // because its recurring operations must be cancelled.
             for (node, xml) in self.rscs[rsc].history.clone() {
                 if self.nodes[node].maintenance || self.status.is_usable(self, node) {
-                    self.check_definitions_on_node(rsc, node, xml);
+                    self.handle_definition_changes_on_node(rsc, node, xml);
                 }
             }
         }
         for FailCountReset { rsc, node, reason } in self.fail_count_resets.clone() {
-            // A node that is offline or about to be fenced starts with a clean state anyway.
+            // A parameter change does not clear the fail count on a node that is offline or about
+            // to be fenced, because such a node rejoins without fail counts anyway.
             let n = &self.nodes[node];
             if self.status.is_online_and_clean(node)
                 || reason != PARAMETERS_CHANGED_REASON
@@ -71,7 +74,7 @@ impl<'a> Transition<'a> {
         }
     }
 
-    fn check_definitions_on_node(&mut self, rsc: RscIx, node: NodeIx, xml: Element<'a>) {
+    fn handle_definition_changes_on_node(&mut self, rsc: RscIx, node: NodeIx, xml: Element<'a>) {
         let resource = &self.rscs[rsc];
         if self.status[rsc].removed {
             // An id such as `db:1` refers to that instance, even if the history was attributed to
@@ -111,7 +114,7 @@ impl<'a> Transition<'a> {
         entries.sort_by(HistoryEntry::cmp_chronological);
         let Some(first_current) = current_run_start(&entries) else { return };
         for entry in &entries[first_current..] {
-            if monitoring_paused && entry.interval > 0 {
+            if monitoring_paused && entry.interval_ms > 0 {
                 // Maintenance mode suspends recurring operations.
                 self.cancel_recorded_op(rsc, node, entry);
                 continue;
@@ -119,19 +122,20 @@ impl<'a> Transition<'a> {
             if node_in_maintenance {
                 continue;
             }
-            if entry.interval > 0 {
-                let configured = self.op_config(rsc, entry.name, entry.interval, false).is_some();
+            if entry.interval_ms > 0 {
+                let configured =
+                    self.op_config(rsc, entry.name, entry.interval_ms, false).is_some();
                 if !configured {
                     if self.options.cancel_removed_actions {
                         self.cancel_orphaned_op(rsc, node, entry);
                     }
                     continue;
                 }
-                self.check_op_digest(rsc, node, entry);
+                self.handle_op_digest_change(rsc, node, entry);
             } else if entry.is_probe()
                 || matches!(entry.task, Task::Start | Task::Promote | Task::MigrateFrom)
             {
-                self.check_op_digest(rsc, node, entry);
+                self.handle_op_digest_change(rsc, node, entry);
             }
         }
     }
@@ -160,8 +164,9 @@ impl<'a> Transition<'a> {
         );
     }
 
-    /// Stopping an unassigned resource cancels its orphaned operations implicitly. Members of a
-    /// cloned group that are explicitly stopped keep their separate cancellations.
+    /// Drops the cancellations of operations that are no longer configured if their resource has no
+    /// node, because its stop cancels them anyway. They are kept for a member of a cloned group
+    /// that is stopped by `target-role` or `stop-all-resources`.
     pub(crate) fn drop_cancels_implied_by_stop(&mut self) {
         for cancel in std::mem::take(&mut self.orphan_cancels) {
             let Some(rsc) = self.actions[cancel].rsc else { continue };
@@ -179,11 +184,11 @@ impl<'a> Transition<'a> {
     }
 
     fn cancel_recorded_op(&mut self, rsc: RscIx, node: NodeIx, entry: &HistoryEntry<'a>) -> ActIx {
-        let cancel = self.schedule_cancel(rsc, node, entry.name, entry.interval, None);
+        let cancel = self.schedule_cancel(rsc, node, entry.name, entry.interval_ms, None);
         self.actions[cancel].meta.push(("call_id".into(), entry.call_id.to_string()));
-        // Simulated history also records cancellations. Such an entry must not invalidate the
-        // monitor again.
-        let monitors = self.find_actions(rsc, Task::Monitor, entry.interval);
+        // Mark the cancelled monitor as no longer running. A simulation also writes `cancel`
+        // entries into the history, so only a `monitor` entry may have this effect.
+        let monitors = self.find_actions(rsc, Task::Monitor, entry.interval_ms);
         for action in monitors.into_iter().filter(|_| entry.task == Task::Monitor) {
             if self.actions[action].node == Some(node) && self.actions[action].optional {
                 self.actions[action].reschedule = true;
@@ -192,14 +197,15 @@ impl<'a> Transition<'a> {
         cancel
     }
 
-    fn check_op_digest(&mut self, rsc: RscIx, node: NodeIx, entry: &HistoryEntry<'a>) {
+    fn handle_op_digest_change(&mut self, rsc: RscIx, node: NodeIx, entry: &HistoryEntry<'a>) {
         let Some(recorded) = entry.xml.attr("op-digest") else { return };
-        let task = if entry.interval == 0 && (entry.task == Task::MigrateFrom || entry.is_probe()) {
-            Task::Start.as_str()
-        } else {
-            entry.name
-        };
-        let params = self.digest_parameters(rsc, node, task, entry.interval);
+        let task =
+            if entry.interval_ms == 0 && (entry.task == Task::MigrateFrom || entry.is_probe()) {
+                Task::Start.as_str()
+            } else {
+                entry.name
+            };
+        let params = self.digest_parameters(rsc, node, task, entry.interval_ms);
         let restart_list = entry
             .xml
             .attr("op-force-restart")
@@ -215,7 +221,7 @@ impl<'a> Transition<'a> {
             let has_restart_list = entry.xml.attr("op-force-restart").is_some();
             if has_restart_list {
                 // A reload cannot apply operation-specific parameters.
-                let op_params = self.op_parameters(rsc, task, entry.interval);
+                let op_params = self.op_parameters(rsc, task, entry.interval_ms);
                 restart.retain(|name, _| {
                     names.contains(&name.as_str()) || op_params.contains_key(name)
                 });
@@ -240,20 +246,21 @@ impl<'a> Transition<'a> {
             self.schedule_clear_failcount(rsc, node, "action definition changed");
         }
         let managed = self.status[rsc].managed;
-        if entry.interval > 0 {
-            for action in self.find_actions(rsc, Task::Monitor, entry.interval) {
+        if entry.interval_ms > 0 {
+            for action in self.find_actions(rsc, Task::Monitor, entry.interval_ms) {
                 if self.actions[action].node == Some(node) {
                     self.actions[action].reschedule = true;
                 }
             }
-            // If the change needs a restart, the digest of the start operation shows it too.
+            // A changed recurring operation is only rescheduled. If the change also needs a
+            // restart, the check of the start operation's digest finds that.
             return;
         }
         if !managed {
             return;
         }
         if entry.op_status == -1 {
-            self.redefinitions[rsc].restart_reason = Some("");
+            self.restart_or_reload[rsc].restart_reason = Some("");
             return;
         }
         self.require_unfencing(rsc, None, "Device parameters changed");
@@ -265,20 +272,20 @@ impl<'a> Transition<'a> {
     }
 
     fn require_restart(&mut self, rsc: RscIx) {
-        self.redefinitions[rsc].restart_reason = Some("resource definition change");
+        self.restart_or_reload[rsc].restart_reason = Some("resource definition change");
     }
 
     fn request_reload(&mut self, rsc: RscIx, node: NodeIx) {
-        self.redefinitions[rsc].reload_on = Some(node);
+        self.restart_or_reload[rsc].reload_on = Some(node);
     }
 
     /// Must run after placement, because a move or restart supersedes the reload.
     pub(crate) fn create_reloads(&mut self) {
         for rsc in self.rscs.keys() {
-            let Some(node) = self.redefinitions[rsc].reload_on else { continue };
+            let Some(node) = self.restart_or_reload[rsc].reload_on else { continue };
             let superseded = self.placement[rsc].assigned_node != Some(node)
                 || self.status[rsc].failed
-                || self.redefinitions[rsc].restart_reason.is_some()
+                || self.restart_or_reload[rsc].restart_reason.is_some()
                 || !self.status[rsc].managed;
             if superseded
                 || self

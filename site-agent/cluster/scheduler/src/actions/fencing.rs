@@ -57,7 +57,7 @@ impl Transition<'_> {
             }
         }
         if let Some(fence) = dc_fence {
-            // The coordinator is fenced last.
+            // The coordinator is fenced last, because it is the node that executes the transition.
             if self.options.concurrent_fencing {
                 for other in &fences {
                     self.add_edge(*other, fence, flag::ORDERED);
@@ -198,11 +198,11 @@ impl Transition<'_> {
                     let hosts_target = self.nodes[target]
                         .connection
                         .is_some_and(|c| self.rscs[c].container == Some(rsc));
-                    let listed = !hosts_target
+                    let is_allowed = !hosts_target
                         && !self.nodes[target].is_bundle_node
                         && self.placement[rsc].scores[target.0 as usize].is_allowed;
                     if task == Task::Start
-                        && listed
+                        && is_allowed
                         && !self.is_state_known_for_fencing(rsc, target)
                     {
                         self.add_edge(fence, ix, flag::ORDERED | flag::UNRUNNABLE_BLOCKS);
@@ -212,8 +212,8 @@ impl Transition<'_> {
         }
     }
 
-    /// History of any instance suffices for a directly cloned anonymous primitive. A member of a
-    /// cloned group needs its own history.
+    /// True if the history gives the state of `rsc` on `node`. For an anonymous clone of a
+    /// primitive, the history of any instance suffices. A member of a cloned group needs its own.
     fn is_state_known_for_fencing(&self, rsc: RscIx, node: NodeIx) -> bool {
         let parent = self.rscs[rsc].parent;
         let cloned = parent.is_some_and(|p| self.rscs[p].kind == ResourceKind::Clone);
@@ -238,11 +238,12 @@ impl Transition<'_> {
             if implicit {
                 a.implied_by_fencing = true;
                 if self.replica_of(rsc).is_none_or(|r| r.inner_instance != Some(rsc)) {
-                    // For a bundled instance, only the clone's stop waits for the fencing.
+                    // An instance inside a bundle gets no such edge. Only its clone's stop waits
+                    // for the fencing.
                     self.add_edge(fence, stop, flag::ORDERED | flag::PRESERVE);
                 }
-                // The top-level resource also stops only after the fencing. For a standalone
-                // primitive, its last stop action plays that part.
+                // The stop of the enclosing top-level resource also waits for the fencing. If `rsc`
+                // is itself top-level, its last stop action is used.
                 let top = self.top_level_of(rsc);
                 let top_level_stop =
                     self.rsc_actions[top.0 as usize].iter().rev().copied().find(|a| {

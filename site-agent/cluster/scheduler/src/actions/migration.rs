@@ -18,7 +18,8 @@ impl Transition<'_> {
             && self.placement[rsc].assigned_node.is_some_and(|next| !self.status[next].unclean)
     }
 
-    /// Also requires that the resource is active only where expected, and will stay active.
+    /// True if migration is allowed and the resource runs only on `current` (plus the target of a
+    /// migration in progress), and is to stay active.
     fn is_ready_to_migrate(&self, rsc: RscIx, current: NodeIx) -> bool {
         let resource = &self.rscs[rsc];
         // The source of a dangling migration must be stopped first.
@@ -83,7 +84,8 @@ impl Transition<'_> {
         (stop, start): (ActIx, ActIx),
         (migrate_to, migrate_from): (Option<ActIx>, ActIx),
     ) {
-        // The resource might be active on any node that has not been probed yet.
+        // The migration waits for all probes, because the resource might be active on any node that
+        // has not been probed yet.
         for probe in self.find_actions(rsc, Task::Monitor, 0) {
             self.add_edge(probe, migrate_to.unwrap_or(migrate_from), flag::ORDERED);
         }

@@ -40,10 +40,11 @@ pub(crate) struct Transition<'a> {
     pub actions: Arena<ActIx, Action<'a>>,
     /// Indexed by resource position.
     pub rsc_actions: Vec<Vec<ActIx>>,
-    pub redefinitions: Arena<RscIx, Redefinition>,
-    /// Orderings that are not edges yet.
+    pub restart_or_reload: Arena<RscIx, RestartOrReload>,
+    /// Orderings that `apply_orderings` turns into edges once all actions exist.
     pub pending_orders: Vec<PendingOrder>,
-    /// Recorded on each new ordering and edge, so that explanations can name the constraint.
+    /// The `rsc_order` that is being applied. It is recorded on each new ordering and edge, so that
+    /// explanations can name the constraint.
     pub current_constraint: Option<OrdIx>,
     /// Indexed by node position. Empty until `create_node_actions` runs.
     pub fence_actions: Vec<Option<ActIx>>,
@@ -56,7 +57,7 @@ pub(crate) struct Transition<'a> {
 }
 
 /// The restart or reload that a resource needs even if it stays on its node.
-pub(crate) struct Redefinition {
+pub(crate) struct RestartOrReload {
     /// `Some` forces a restart. The reason may be empty.
     pub restart_reason: Option<&'static str>,
     /// The node where only reloadable parameters have changed.
@@ -72,15 +73,15 @@ impl<'a> Deref for Transition<'a> {
 }
 
 impl<'a> Transition<'a> {
-    /// Creates the actions that do not depend on placement: gates, cancellations, and whatever a
-    /// changed or removed definition requires. This comes before placement, because one of these
-    /// stops can make a node unclean.
+    /// Creates the actions that do not depend on placement: the pseudo actions of ordering
+    /// constraints, and the cancellations and stops that a changed or removed definition requires.
+    /// This must precede placement, because a stop on an unreachable node makes that node unclean.
     pub(crate) fn before_placement(
         facts: FrozenFacts<'a>,
         constraints: Sealed<Constraints<'a>>,
         status: Sealed<Status>,
     ) -> Self {
-        let redefinition = |rsc| Redefinition {
+        let restart_or_reload = |rsc| RestartOrReload {
             restart_reason: facts.rscs[rsc].has_inner_failure.then_some(""),
             reload_on: None,
         };
@@ -88,7 +89,7 @@ impl<'a> Transition<'a> {
             placement: Sealed::new(Placement::unassigned(&facts)),
             actions: Arena::default(),
             rsc_actions: vec![Vec::new(); facts.rscs.len()],
-            redefinitions: facts.rscs.keys().map(redefinition).collect(),
+            restart_or_reload: facts.rscs.keys().map(restart_or_reload).collect(),
             pending_orders: Vec::new(),
             current_constraint: None,
             fence_actions: Vec::new(),
@@ -102,13 +103,13 @@ impl<'a> Transition<'a> {
         };
         transition.stop_stray_containers();
         transition.import_constraint_orders();
-        transition.clear_expired_locks();
-        transition.check_definition_changes();
+        transition.clear_expired_shutdown_locks();
+        transition.reconcile_history_with_config();
         transition.clean_up_orphans();
         transition
     }
 
-    /// Creates all other actions and decides which of them run.
+    /// Creates the actions that depend on `placement`, then decides which of all actions run.
     pub(crate) fn schedule_actions(
         mut self,
         placement: Sealed<Placement<'a>>,
@@ -136,16 +137,17 @@ impl<'a> Transition<'a> {
         }
     }
 
-    /// Copies the orderings of the constraints, with a pseudo action for each gate.
+    /// Copies the constraints' orderings into `pending_orders`, and creates a pseudo action for
+    /// each `OrderGate` that they name.
     fn import_constraint_orders(&mut self) {
         let mut gates = Vec::new();
         for gate in self.constraints.gates.keys() {
             let ix = self.ensure_cluster_pseudo_action(&self.constraints.gates[gate].name.clone());
-            self.actions[ix].is_gate = true;
+            self.actions[ix].needs_only_some_inputs = true;
             self.actions[ix].min_runnable_inputs = self.constraints.gates[gate].min_runnable;
             gates.push(ix);
         }
-        let resolve_gate = |resolve_gate: OrderEndpoint<GateIx>| match resolve_gate {
+        let resolve_gate = |endpoint: OrderEndpoint<GateIx>| match endpoint {
             OrderEndpoint::Action(gate) => OrderEndpoint::Action(gates[gate.position()]),
             OrderEndpoint::Operation(rsc, task, interval) => {
                 OrderEndpoint::Operation(rsc, task, interval)
@@ -159,9 +161,10 @@ impl<'a> Transition<'a> {
         }));
     }
 
-    /// Clears the history behind each expired shutdown lock, even if the node is down.
-    fn clear_expired_locks(&mut self) {
-        for (rsc, node) in self.expired_locks.clone() {
+    /// A shutdown lock is stored in the resource's history on the node. An expired lock is
+    /// therefore cleared by deleting that history, which works even if the node is down.
+    fn clear_expired_shutdown_locks(&mut self) {
+        for (rsc, node) in self.expired_shutdown_locks.clone() {
             self.add_unchecked_op(rsc, Task::ForgetHistory, node);
         }
     }

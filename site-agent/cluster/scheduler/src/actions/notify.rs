@@ -69,7 +69,8 @@ impl Transition<'_> {
         // Post-notifications must run even if the rest of the transition is aborted.
         self.actions[post].priority = INFINITY;
         self.actions[post_confirmed].priority = INFINITY;
-        // An operation that becomes required later is announced, too.
+        // If an ordering makes the operation required later, `THEN_IMPLIES_FIRST` makes its
+        // pre-notification required too.
         let announce = flag::ORDERED | flag::THEN_IMPLIES_FIRST;
         self.add_edge(pre, pre_confirmed, announce);
         self.add_edge(pre_confirmed, action, announce);
@@ -197,7 +198,8 @@ impl Transition<'_> {
         if self.placement[rsc].next_role <= Role::Stopped {
             return;
         }
-        let Some(node) = self.placement[rsc].assigned_node.filter(|n| self.keeps_its_container(*n))
+        let Some(node) =
+            self.placement[rsc].assigned_node.filter(|n| self.has_assigned_container_if_guest(*n))
         else {
             return;
         };
@@ -230,8 +232,7 @@ impl Transition<'_> {
         hosts.iter().any(|h| !self.status[*h].online)
     }
 
-    /// False only for a guest node whose container has not been assigned.
-    fn keeps_its_container(&self, node: NodeIx) -> bool {
+    fn has_assigned_container_if_guest(&self, node: NodeIx) -> bool {
         let container = self.nodes[node].connection.and_then(|c| self.rscs[c].container);
         container.is_none_or(|c| self.placement[c].assigned_node.is_some())
     }

@@ -76,7 +76,8 @@ impl Transition<'_> {
         } else if self.active_node_count(rsc) > 1 {
             let resource = &self.status[rsc];
             if resource.managed {
-                // With `stop_unexpected`, `schedule_stop` skips the assigned node.
+                // A resource that is active on several nodes is stopped on all of them. With
+                // `stop_unexpected`, `schedule_stop` spares the assigned node.
                 need_stop = true;
                 self.forbid_migration(rsc);
             }
@@ -103,11 +104,12 @@ impl Transition<'_> {
                 need_promote = true;
             }
             if !need_stop && next.is_some() {
-                // The resource stays active, so actions ordered after its start may proceed.
+                // The failed resource stays active. An optional start gives the actions that are
+                // ordered after its start a runnable predecessor.
                 self.ensure_op(rsc, Task::Start, 0, next, true);
             }
         } else if self.status[rsc].blocked
-            || (self.redefinitions[rsc].restart_reason.is_some()
+            || (self.restart_or_reload[rsc].restart_reason.is_some()
                 && current.is_some()
                 && self.status[rsc].managed)
         {
@@ -125,10 +127,10 @@ impl Transition<'_> {
         self.plan_migration(rsc, current);
     }
 
-    /// A failed promoted monitor with `on-fail=demote` needs no stop.
+    /// True if a monitor of the promoted role failed with `on-fail=demote`, so no stop is needed.
     fn recovers_by_demotion(&self, rsc: RscIx) -> bool {
         let resource = &self.rscs[rsc];
-        self.status[rsc].failed && resource.role == Role::Promoted && resource.demote_only
+        self.status[rsc].failed && resource.role == Role::Promoted && resource.recover_by_demotion
     }
 
     /// Unclean and offline nodes count only if the resource requires fencing.
@@ -140,8 +142,8 @@ impl Transition<'_> {
         resource.running_on.iter().filter(|n| self.status.is_online_and_clean(**n)).count()
     }
 
-    /// Creates the steps down to `Stopped` and back up. They stay optional unless `need_stop` or
-    /// `need_promote` is set, or an ordering requires them later.
+    /// Creates the actions that stop the resource and bring it back to its current role. They stay
+    /// optional unless `need_stop` or `need_promote` is set, or an ordering requires them later.
     fn schedule_restart(
         &mut self,
         rsc: RscIx,
@@ -157,11 +159,11 @@ impl Transition<'_> {
             role = role_step.resulting_role();
             // `on-fail=demote` requires the demotion even without a stop.
             let demote =
-                role_step == RoleStep::Demote && need_promote && self.rscs[rsc].demote_only;
+                role_step == RoleStep::Demote && need_promote && self.rscs[rsc].recover_by_demotion;
             self.schedule_role_step(rsc, role_step, Some(current), !need_stop && !demote);
         }
         let target = current_role;
-        // Never go above the next role on the way back up.
+        // Restore the current role, but stop at the next role if that is lower.
         while role < self.placement[rsc].next_role && role != target && !self.status[rsc].blocked {
             let Some(role_step) = next_role_step(role, target) else { break };
             role = role_step.resulting_role();
@@ -203,7 +205,8 @@ impl Transition<'_> {
                     && resource.running_on.len() > 1
                     && node.is_some_and(|n| resource.running_on.contains(&n))
                 {
-                    // The resource is already active on the expected node.
+                    // The resource already runs on this node and is not stopped there, so the start
+                    // has nothing to execute.
                     self.actions[start].pseudo = true;
                 }
             }
@@ -229,7 +232,7 @@ impl Transition<'_> {
                 && migration.target == node
                 && assigned == Some(node)
             {
-                // The migration in progress continues to this node.
+                // Do not stop the resource on the target of a migration that is to be completed.
                 continue;
             }
             if unexpected && assigned == Some(node) && self.rscs[rsc].running_on.len() > 1 {
@@ -316,25 +319,25 @@ impl Transition<'_> {
             (self.rscs[rsc].running_on.clone(), self.placement[rsc].assigned_node);
         for node in running {
             let name = format!("load_stopped_{}", self.nodes[node].name);
-            let gate = self.ensure_cluster_pseudo_action(&name);
-            self.actions[gate].node = Some(node);
+            let capacity_freed = self.ensure_cluster_pseudo_action(&name);
+            self.actions[capacity_freed].node = Some(node);
             self.add_order(
                 OrderEndpoint::Operation(rsc, Task::Stop, 0),
-                OrderEndpoint::Action(gate),
+                OrderEndpoint::Action(capacity_freed),
                 flag::WAIT_FOR_CAPACITY,
             );
         }
         if let Some(node) = next {
             let name = format!("load_stopped_{}", self.nodes[node].name);
-            let gate = self.ensure_cluster_pseudo_action(&name);
-            self.actions[gate].node = Some(node);
+            let capacity_freed = self.ensure_cluster_pseudo_action(&name);
+            self.actions[capacity_freed].node = Some(node);
             self.add_order(
-                OrderEndpoint::Action(gate),
+                OrderEndpoint::Action(capacity_freed),
                 OrderEndpoint::Operation(rsc, Task::Start, 0),
                 flag::WAIT_FOR_CAPACITY,
             );
             self.add_order(
-                OrderEndpoint::Action(gate),
+                OrderEndpoint::Action(capacity_freed),
                 OrderEndpoint::Operation(rsc, Task::MigrateTo, 0),
                 flag::WAIT_FOR_CAPACITY,
             );

@@ -6,7 +6,8 @@ use crate::arena::{ActIx, NodeIx, RscIx};
 use crate::model::{NodeKind, ResourceDiscovery, ResourceKind, Role};
 
 impl Transition<'_> {
-    /// Covers each clean online node with resource discovery enabled.
+    /// Probes resources of unknown state on each clean online node with resource discovery enabled.
+    /// Also marks offline remote nodes for fencing if their connection cannot be recovered.
     pub(crate) fn create_probes(&mut self) {
         if !self.options.startup_probes {
             return;
@@ -53,15 +54,16 @@ impl Transition<'_> {
             return false;
         }
         let children = resource.children.clone();
-        if resource.unique {
+        if resource.globally_unique {
             let mut scheduled = false;
             for child in children {
                 scheduled |= self.schedule_probes(child, node);
             }
             return scheduled;
         }
-        // One anonymous instance probes for all. Prefer one that is active on the node, then one
-        // with history there, then the assigned one, then any non-orphan.
+        // The instances of an anonymous clone are interchangeable, so only one is probed. Prefer
+        // one that is active on the node, then one with history there, then the assigned one, then
+        // any that is still configured.
         let local = children.iter().copied().find(|c| self.running_nodes(*c).contains(&node));
         let local =
             local.or_else(|| children.iter().copied().find(|c| self.has_any_history_on(*c, node)));
@@ -117,7 +119,7 @@ impl Transition<'_> {
             }
         }
         if n.is_remote() && self.guest_node_of(rsc).is_some() {
-            // Guests are not nested.
+            // The container of a guest node cannot itself run on a remote or guest node.
             return false;
         }
         if n.kind == NodeKind::Guest && self.is_guest_down_or_restarting(node) {
@@ -135,7 +137,8 @@ impl Transition<'_> {
         discover != ResourceDiscovery::Never
     }
 
-    /// No resource survives in such a guest, so probing it is pointless.
+    /// No resource survives in a guest whose container stops, fails or moves, so probing there is
+    /// pointless.
     fn is_guest_down_or_restarting(&self, guest: NodeIx) -> bool {
         let container = self.nodes[guest].connection.and_then(|c| self.rscs[c].container);
         container.is_none_or(|c| {
@@ -165,8 +168,8 @@ impl Transition<'_> {
         true
     }
 
-    /// A start waits for all probes of the resource; those of a clone for all probes of all
-    /// instances.
+    /// Makes the resource's start and reload wait for `probe`. If the resource is part of a clone,
+    /// the start of the whole clone waits.
     fn order_starts_after_probe(&mut self, rsc: RscIx, probe: ActIx) {
         let top = self.enclosing_clone(rsc).unwrap_or(rsc);
         let mut flags = flag::ORDERED;

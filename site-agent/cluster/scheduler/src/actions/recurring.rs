@@ -11,7 +11,7 @@ impl<'a> Transition<'a> {
             .ops
             .iter()
             .filter(|o| {
-                o.interval > 0
+                o.interval_ms > 0
                     && o.enabled
                     && !matches!(o.task, Task::Start | Task::Stop | Task::Promote | Task::Demote)
             })
@@ -19,7 +19,7 @@ impl<'a> Transition<'a> {
             .collect();
         // Operations that share a name and interval are all ignored.
         let is_duplicate = |o: &OpConfig<'a>| {
-            ops.iter().filter(|p| p.name == o.name && p.interval == o.interval).count() > 1
+            ops.iter().filter(|p| p.name == o.name && p.interval_ms == o.interval_ms).count() > 1
         };
         let ops: Vec<OpConfig<'a>> = ops.iter().filter(|o| !is_duplicate(o)).cloned().collect();
         if ops.is_empty() {
@@ -51,7 +51,7 @@ impl<'a> Transition<'a> {
     fn is_monitor_active(&self, rsc: RscIx, node: NodeIx, op: &OpConfig<'a>) -> bool {
         self.rsc_actions[rsc.0 as usize].iter().any(|a| {
             let action = &self.actions[*a];
-            action.interval_ms == op.interval
+            action.interval_ms == op.interval_ms
                 && action.node == Some(node)
                 && action.task == Task::Monitor
                 && !action.reschedule
@@ -78,13 +78,13 @@ impl<'a> Transition<'a> {
                     _ => None,
                 };
                 if let Some(node) = node {
-                    self.schedule_cancel(rsc, node, Task::Monitor.as_str(), op.interval, then);
+                    self.schedule_cancel(rsc, node, Task::Monitor.as_str(), op.interval_ms, then);
                 }
             }
             return;
         }
         let start = node.and_then(|n| self.find_action(rsc, Task::Start, Some(n)));
-        let monitor = self.ensure_op(rsc, Task::Monitor, op.interval, node, already_active);
+        let monitor = self.ensure_op(rsc, Task::Monitor, op.interval_ms, node, already_active);
         if start.is_some_and(|s| !self.actions[s].runnable)
             || node.is_none_or(|n| !self.status.is_online_and_clean(n))
         {
@@ -177,7 +177,7 @@ impl<'a> Transition<'a> {
             && self.is_monitor_active(rsc, node, op)
         {
             let then = self.placement[rsc].next_role.is_active().then_some(Task::Start);
-            self.schedule_cancel(rsc, node, Task::Monitor.as_str(), op.interval, then);
+            self.schedule_cancel(rsc, node, Task::Monitor.as_str(), op.interval_ms, then);
         }
         for node in self.nodes.keys() {
             if Some(node) == next {
@@ -192,7 +192,7 @@ impl<'a> Transition<'a> {
             }
             let already_active = self.is_monitor_active(rsc, node, op);
             let monitor =
-                self.ensure_op(rsc, Task::Monitor, op.interval, Some(node), already_active);
+                self.ensure_op(rsc, Task::Monitor, op.interval_ms, Some(node), already_active);
             self.actions[monitor].target_rc = Some(7);
             self.actions[monitor].meta.push(("role".into(), "Stopped".into()));
             let stops = self.find_actions(rsc, Task::Stop, 0);

@@ -1,10 +1,11 @@
 //! Unfencing restores a node's access, for example to a shared disk, before resources that require
 //! it run there.
 //!
-//! If fencing is enabled, a device with `provides=unfencing` enables it for the whole cluster. The
-//! node attribute `#node-unfenced` records that a node was unfenced, and `#digests-all` records the
-//! device definitions used. A node is unfenced if it never was or if a device has changed. Its
-//! affected resources stop before that and start afterwards.
+//! If fencing is enabled, one device with `provides=unfencing` turns unfencing on for the whole
+//! cluster. The node attribute `#node-unfenced` records that a node was unfenced, and
+//! `#digests-all` records the device definitions used. Unfencing is scheduled for a node that has
+//! never been unfenced, or when a device has changed. The affected resources on the node stop
+//! before the unfencing and start after it.
 
 use std::fmt::Write as _;
 
@@ -65,7 +66,8 @@ impl Transition<'_> {
             let contains_entry = |list: Option<&str>, entry: &str| {
                 list.is_some_and(|l| l.split(',').any(|e| e == entry))
             };
-            // A copy of a CIB often has its secrets removed.
+            // A sanitized copy of a CIB has its secrets masked. A device therefore also counts as
+            // unchanged if its digest without the secrets matches.
             if recorded.is_some()
                 && !contains_entry(recorded, &entry)
                 && !contains_entry(recorded_secure, &secure)
@@ -103,8 +105,9 @@ impl Transition<'_> {
             .is_some_and(|value| !value.is_empty() && value != "0")
     }
 
-    /// Applies to starts and probes of resources that require unfencing. It also applies to the
-    /// devices themselves, because many cannot query a disk without access to it.
+    /// Makes a start or probe wait for the unfencing of its node if the resource requires
+    /// unfencing. Unfencing devices wait too, because many cannot query a disk without access to
+    /// it.
     pub(crate) fn order_after_unfencing(&mut self, action: ActIx, flags: u32) {
         let (Some(rsc), Some(node)) = (self.actions[action].rsc, self.actions[action].node) else {
             return;
@@ -161,16 +164,16 @@ impl Transition<'_> {
         }
     }
 
-    /// Called when a fence device has changed. A `node` of `None` means all of the device's allowed
-    /// nodes.
+    /// Makes unfencing required because `device` has changed. A `node` of `None` means all of the
+    /// device's allowed nodes.
     pub(super) fn require_unfencing(&mut self, device: RscIx, node: Option<NodeIx>, reason: &str) {
         if !self.unfencing_enabled || !self.rscs[device].is_fence_device {
             return;
         }
         for candidate in self.nodes.keys() {
             let n = &self.status[candidate];
-            let listed = self.constraints[device].node_scores[candidate.0 as usize].is_allowed;
-            let is_affected = node.map_or(listed, |only| only == candidate);
+            let is_allowed = self.constraints[device].node_scores[candidate.0 as usize].is_allowed;
+            let is_affected = node.map_or(is_allowed, |only| only == candidate);
             if !is_affected || !n.online || n.unclean || n.shutdown {
                 continue;
             }

@@ -5,7 +5,7 @@ use crate::assign::Placer;
 use crate::score_row::ScoreCause;
 use tierce_cib::values::INFINITY;
 
-use super::colocation::MergeOptions;
+use super::colocation::ScoreMergeOptions;
 
 impl Placer<'_, '_> {
     pub(super) fn assign_clone(&mut self, clone: RscIx) {
@@ -27,10 +27,10 @@ impl Placer<'_, '_> {
             }
             let factor = f64::from(col.score) / f64::from(INFINITY);
             let mut scores = self.placement[clone].scores.clone();
-            let options = MergeOptions {
+            let options = ScoreMergeOptions {
                 keep_runnable: true,
                 keep_non_negative: true,
-                ..MergeOptions::default()
+                ..ScoreMergeOptions::default()
             };
             self.merge_colocated_scores(
                 col.dependent,

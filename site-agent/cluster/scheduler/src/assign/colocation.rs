@@ -11,10 +11,10 @@ use crate::score_row::ScoreCause;
 /// during the merge and gets a score of 1 afterwards.
 const TEMPORARY_BAN_SCORE: i32 = -100 * INFINITY;
 
-/// Controls `merge_colocated_scores`.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct MergeOptions {
-    /// Recurse into the source's primaries instead of its dependents.
+pub(crate) struct ScoreMergeOptions {
+    /// Also merge the scores of the resources that the source depends on. By default, those of its
+    /// dependents are merged.
     pub follow_primaries: bool,
     /// The merge may lower a non-negative score, but not below zero.
     pub keep_non_negative: bool,
@@ -107,7 +107,8 @@ impl<'a> Placer<'_, 'a> {
         colocations
     }
 
-    /// Containers always inherit them. A promotable inner clone inherits them for choosing roles.
+    /// True if the bundle's colocations apply to `part`. They always apply to containers. They also
+    /// apply to a promotable inner clone and its assigned instances, for choosing roles.
     fn inherits_bundle_colocations(&self, bundle: RscIx, part: RscIx) -> bool {
         let r = &self.rscs[bundle];
         if r.replicas.iter().any(|replica| replica.container == part) {
@@ -146,8 +147,8 @@ impl<'a> Placer<'_, 'a> {
             .is_some_and(|p| self.rscs[p].kind == ResourceKind::Clone && self.rscs[p].promotable)
     }
 
-    /// With `preview`, an unassigned primary or an assigned dependent does not rule out an effect
-    /// on location.
+    /// Decides whether `col` affects the dependent's node, its role or neither. It affects the node
+    /// only while the primary is assigned and the dependent is not, unless `preview` is set.
     pub(crate) fn colocation_effect(
         &self,
         dependent: RscIx,
@@ -404,7 +405,7 @@ impl<'a> Placer<'_, 'a> {
         scores: &mut ScoreRow,
         col: Option<ColIx>,
         factor: f64,
-        options: MergeOptions,
+        options: ScoreMergeOptions,
     ) {
         if self.placement[source].merging_scores {
             return;
@@ -479,7 +480,7 @@ impl<'a> Placer<'_, 'a> {
                     &mut merged,
                     Some(ix),
                     next_factor,
-                    MergeOptions { keep_runnable: true, ..options },
+                    ScoreMergeOptions { keep_runnable: true, ..options },
                 );
             }
         }
@@ -516,11 +517,11 @@ impl<'a> Placer<'_, 'a> {
         scores: &mut ScoreRow,
         col: Option<ColIx>,
         factor: f64,
-        options: MergeOptions,
+        options: ScoreMergeOptions,
     ) {
         let children = self.rscs[group].children.clone();
-        // Start at the end of the group from which the internal colocations reach all other
-        // members.
+        // Each member is colocated with the one before it. The recursion therefore reaches all
+        // members from the last one when following primaries, and from the first one otherwise.
         let (Some(first), Some(last)) = (children.first().copied(), children.last().copied())
         else {
             return;

@@ -83,8 +83,9 @@ impl Placer<'_, '_> {
         Some(node)
     }
 
-    /// If the instance prefers another node, reserves a slot there for a later instance and
-    /// retries. Returns false, with all changes undone, if it cannot stay on `node`.
+    /// Tries to assign the instance to `node`, where it runs. If another node scores better, a slot
+    /// there is counted as taken by a later instance, and the assignment is retried. Returns false,
+    /// with the instance's scores restored, if it cannot stay.
     fn try_keep_instance(
         &mut self,
         clone: RscIx,
@@ -150,7 +151,8 @@ impl Placer<'_, '_> {
         }
     }
 
-    /// Also bans the instance from nodes that the clone itself may not use.
+    /// Bans the instance from nodes that already have `per_node` instances, and from nodes that the
+    /// clone itself may not use.
     fn ban_from_full_nodes(&mut self, clone: RscIx, instance: RscIx, per_node: u32) {
         for node in self.nodes.keys() {
             let entry = self.placement[clone].scores[node.0 as usize];
@@ -221,21 +223,22 @@ impl Placer<'_, '_> {
         if order != Ordering::Equal {
             return order;
         }
-        let listed = |n: NodeIx| self.placement[clone].scores[n.0 as usize].is_allowed;
+        let is_allowed = |n: NodeIx| self.placement[clone].scores[n.0 as usize].is_allowed;
         let score = |n: NodeIx, scores: &ScoreRow| scores[n.0 as usize].score;
         let failed = |r: RscIx| self.has_instance_failed(r);
         let (Some(x), Some(y)) = (node_a, node_b) else {
             return self.compare_by_best_scores(a, b, scores_a, scores_b);
         };
         let usable = self.is_node_usable(y).cmp(&self.is_node_usable(x));
-        // A standby node sorts before one that is unclean, offline or shutting down.
+        // Among unusable nodes, one that is merely on standby sorts before one that is unclean,
+        // offline or shutting down.
         let is_leaving = |node: NodeIx| {
             let node = &self.status[node];
             node.unclean || !node.online || node.shutdown
         };
         usable
             .then_with(|| is_leaving(x).cmp(&is_leaving(y)))
-            .then_with(|| listed(y).cmp(&listed(x)))
+            .then_with(|| is_allowed(y).cmp(&is_allowed(x)))
             .then_with(|| self.compare_nodes_by_clone_score(clone, x, y))
             .then_with(|| failed(a).cmp(&failed(b)))
             .then_with(|| score(y, scores_b).cmp(&score(x, scores_a)))
@@ -284,8 +287,8 @@ impl Placer<'_, '_> {
         self.rscs[a].instance.cmp(&self.rscs[b].instance)
     }
 
-    /// If more unmanaged instances run than `clone-max` allows, marks those that sort last as
-    /// surplus, regardless of instance number.
+    /// If more unmanaged instances run than `clone-max` allows, unpacking has marked some as
+    /// surplus. This moves the mark to the running instances that come last in assignment order.
     fn reselect_surplus_instances(&mut self, clone: RscIx) {
         let mut surplus = self.rscs[clone].children.clone();
         let is_unmanaged =

@@ -1,8 +1,9 @@
 //! The third stage, which computes the `Placement`.
 //!
-//! Top-level resources are assigned in priority order. For each resource, its colocation primaries
-//! are assigned first. Their locations and its dependents' preferences are merged into its node
-//! scores, and the best remaining node is chosen.
+//! Top-level resources are assigned in priority order. A colocation places its *dependent* relative
+//! to its *primary*, so a resource's primaries are assigned before it. The primaries' locations and
+//! the dependents' preferences are merged into the resource's node scores, and the best node is
+//! chosen.
 
 mod clone;
 mod colocation;
@@ -40,7 +41,8 @@ pub(crate) fn place_resources<'a>(
     Sealed::new(placer.placement)
 }
 
-/// Working state of the placement stage. Only this type can write the placement.
+/// Working state of the placement stage. After this stage, only `feedback.rs` can change the
+/// placement.
 pub(crate) struct Placer<'s, 'a> {
     pub facts: &'s Facts<'a>,
     pub constraints: &'s mut Sealed<Constraints<'a>>,
@@ -78,7 +80,8 @@ impl<'a> Placer<'_, 'a> {
         }
     }
 
-    /// Connections go first, because they determine which remote nodes are online.
+    /// Connections to remote nodes are assigned first, because they determine which remote nodes
+    /// are online.
     fn assign_all(&mut self) {
         if self.options.placement_strategy != PlacementStrategy::Default {
             self.sort_for_utilization();
@@ -97,8 +100,9 @@ impl<'a> Placer<'_, 'a> {
         }
     }
 
-    /// Assigns colocation primaries first. If no node fits and `stop_if_fail` is false, the
-    /// resource stays provisional. Clones and bundles always return `None`.
+    /// Assigns `rsc` after its colocation primaries, and returns its node. Clones and bundles
+    /// always return `None`. If no node fits and `stop_if_fail` is false, a primitive is left
+    /// undecided instead of being stopped.
     pub(crate) fn assign_resource(
         &mut self,
         rsc: RscIx,

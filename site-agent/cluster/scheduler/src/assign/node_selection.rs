@@ -19,8 +19,8 @@ impl Placer<'_, '_> {
         let nodes = self.placement_view().sorted_nodes(&scores, active);
         let score = |n: NodeIx| scores[n.0 as usize].score;
         if let (Some(preferred), Some(best)) = (prefer, nodes.first().copied()) {
-            let listed = scores[preferred.0 as usize].is_allowed;
-            if listed
+            let is_allowed = scores[preferred.0 as usize].is_allowed;
+            if is_allowed
                 && score(preferred) >= 0
                 && score(preferred) >= score(best)
                 && self.is_node_usable(preferred)
@@ -31,11 +31,11 @@ impl Placer<'_, '_> {
             }
         }
         let mut chosen = nodes.first().copied();
-        let mut verdict = ChoiceReason::BestRanked;
+        let mut reason = ChoiceReason::BestRanked;
         if let (Some(best), Some(running)) = (chosen, active) {
             // The current node wins a tie between positive scores, except for instances of a unique
             // clone, which spread out.
-            let spread = self.rscs[rsc].parent.is_some_and(|p| self.rscs[p].unique);
+            let spread = self.rscs[rsc].parent.is_some_and(|p| self.rscs[p].globally_unique);
             if !spread
                 && score(best) > 0
                 && self.is_node_usable(best)
@@ -44,23 +44,23 @@ impl Placer<'_, '_> {
                 && score(running) == score(best)
             {
                 chosen = Some(running);
-                verdict = ChoiceReason::CurrentNode;
+                reason = ChoiceReason::CurrentNode;
             }
         }
-        self.record_choice(rsc, &scores, active, &nodes, verdict);
+        self.record_choice(rsc, &scores, active, &nodes, reason);
         self.set_assignment(rsc, chosen, false, true);
         self.placement[rsc].assigned_node
     }
 
-    /// Saves the comparison results for explanations now, because later assignments change the load
-    /// and capacity that nodes are compared by.
+    /// Records why the best node beat each other node, for explanations. This cannot be computed
+    /// afterwards, because later assignments change the load and capacity of the nodes.
     fn record_choice(
         &mut self,
         rsc: RscIx,
         scores: &ScoreRow,
         active: Option<NodeIx>,
         nodes: &[NodeIx],
-        verdict: ChoiceReason,
+        reason: ChoiceReason,
     ) {
         let Some((best, others)) = nodes.split_first() else {
             self.placement[rsc].choice = Some(NodeChoice {
@@ -69,18 +69,18 @@ impl Placer<'_, '_> {
             });
             return;
         };
-        let lost = others
+        let outranked = others
             .iter()
             .map(|other| {
                 (*other, self.placement_view().compare_nodes(scores, active, *best, *other).1)
             })
             .collect();
-        let verdict = if self.placement_view().is_node_available(scores, *best) {
-            verdict
+        let reason = if self.placement_view().is_node_available(scores, *best) {
+            reason
         } else {
             ChoiceReason::NoNodeAvailable
         };
-        self.placement[rsc].choice = Some(NodeChoice { reason: verdict, outranked_nodes: lost });
+        self.placement[rsc].choice = Some(NodeChoice { reason, outranked_nodes: outranked });
     }
 
     /// An unusable or banned node is treated as `None` unless `force` is set.

@@ -2,7 +2,7 @@
 
 use tierce_cib::values::INFINITY;
 
-use super::colocation::MergeOptions;
+use super::colocation::ScoreMergeOptions;
 use crate::arena::{NodeIx, RscIx};
 use crate::assign::Placer;
 use crate::model::{ResourceKind, Role};
@@ -52,7 +52,8 @@ impl Placer<'_, '_> {
         scores.record_changes(reason);
     }
 
-    /// Assigns each primary first. `mandatory` selects the infinite or the finite colocations.
+    /// Assigns the resources that `rsc` is colocated with, and adjusts its scores to their nodes.
+    /// `mandatory` selects the colocations with infinite scores, or else those with finite ones.
     fn apply_primary_locations(&mut self, rsc: RscIx, mandatory: bool) {
         for ix in self.colocations_as_dependent(rsc) {
             let col = self.constraints.colocations[ix].clone();
@@ -86,7 +87,7 @@ impl Placer<'_, '_> {
             }
             let factor = f64::from(col.score) / f64::from(INFINITY);
             let mut scores = std::mem::take(&mut self.placement[rsc].scores);
-            let options = MergeOptions { keep_runnable: true, ..MergeOptions::default() };
+            let options = ScoreMergeOptions { keep_runnable: true, ..ScoreMergeOptions::default() };
             self.placement[rsc].scores.clone_from(&scores);
             // A member of another group contributes that whole group's preferences.
             let group = self.rscs[col.dependent].parent.filter(|p| {
@@ -102,7 +103,7 @@ impl Placer<'_, '_> {
     fn finalize_assignment(&mut self, rsc: RscIx, prefer: Option<NodeIx>, stop_if_fail: bool) {
         let resource = &self.rscs[rsc];
         if !self.status[rsc].managed {
-            // An unmanaged surplus instance keeps running but gets no assignment.
+            // An unmanaged instance beyond `clone-max` keeps running but gets no assignment.
             let surplus = self.status[rsc].removed && resource.parent.is_some();
             let running = resource.running_on.first().copied().filter(|_| !surplus);
             let node = running.or_else(|| {

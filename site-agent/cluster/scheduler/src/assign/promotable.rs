@@ -34,7 +34,7 @@ impl<'a> Placer<'_, 'a> {
                             BuiltinScoreRule::Promotion,
                         );
                     }
-                    // The best promotion candidate is assigned first.
+                    // Raise the priority, so that the best promotion candidate is assigned first.
                     let r = &mut self.placement[instance];
                     r.priority = r.priority.max(score);
                 }
@@ -82,9 +82,9 @@ impl<'a> Placer<'_, 'a> {
             .unwrap_or(node)
     }
 
-    /// Anonymous instances share one attribute. It applies to the instance that is active or was
-    /// probed on the node, and to one without any history. If no instance is active there, any
-    /// instance's probe suffices.
+    /// The instances of an anonymous clone share one promotion score attribute per node. The score
+    /// applies to an instance that is active on the node, was probed there, or has no history at
+    /// all. If no instance is active there but one was probed, the score applies to all.
     fn promotion_score_applies(&self, instance: RscIx, node: NodeIx) -> bool {
         if !self.is_in_anonymous_clone(instance) {
             return true;
@@ -101,7 +101,8 @@ impl<'a> Placer<'_, 'a> {
         if !(fresh || probed(&instance) || active.is_none() && siblings.iter().any(probed)) {
             return false;
         }
-        // The attributes of a stopped bundle node are left over from its previous container.
+        // The score on a stopped bundle node is ignored, because it is left over from the previous
+        // container.
         let n = &self.nodes[node];
         !n.is_bundle_node || n.connection.is_none_or(|c| self.rscs[c].role == Role::Started)
     }
@@ -144,7 +145,8 @@ impl<'a> Placer<'_, 'a> {
         }
     }
 
-    /// The cluster cannot demote such an instance, so it counts against `promoted-max`.
+    /// The cluster cannot demote an unmanaged instance, so a promoted one always counts against
+    /// `promoted-max`.
     fn is_promoted_and_unmanaged(&self, instance: RscIx) -> bool {
         self.primitives_in(instance).into_iter().any(|part| {
             let r = &self.rscs[part];
@@ -264,7 +266,8 @@ impl<'a> Placer<'_, 'a> {
                 .cmp(&x.promotion_score)
                 .then_with(|| self.current_role_of(*b).cmp(&self.current_role_of(*a)))
         });
-        // Unmanaged promoted instances sort first, because they use up a promotion regardless.
+        // Unmanaged promoted instances sort first, because they count against `promoted-max`
+        // whatever their score.
         instances.sort_by_key(|instance| !self.is_promoted_and_unmanaged(*instance));
         instances
     }
@@ -277,7 +280,7 @@ impl<'a> Placer<'_, 'a> {
                 continue;
             }
             let factor = f64::from(col.score) / f64::from(INFINITY);
-            let options = super::colocation::MergeOptions {
+            let options = super::colocation::ScoreMergeOptions {
                 keep_runnable: true,
                 keep_non_negative: true,
                 ..Default::default()
@@ -392,8 +395,8 @@ impl<'a> Placer<'_, 'a> {
             let hosts: Vec<NodeIx> = hosts.into_iter().flatten().collect();
             self.restrict_to_hosts(dependent, &hosts, &col);
         } else {
-            // Apply the instances in assignment order. A finite score that would leave no node
-            // available is skipped.
+            // Add the score for each instance's node. The order matters, because a finite score
+            // that would leave no node available is skipped, so use the order of assignment.
             let order = &self.placement[clone].member_nodes;
             let assignment_index = |host: &NodeIx| order.iter().position(|n| n == host);
             hosts.sort_by_key(|host| {
@@ -442,7 +445,8 @@ impl<'a> Placer<'_, 'a> {
         }
     }
 
-    /// If the instance is unassigned, a positive colocation lowers the score of every node.
+    /// Adds the colocation score to the nodes that match `host`, the node of one primary instance.
+    /// If that instance has no node, a positive colocation lowers the score of every node.
     fn add_instance_colocation_score(
         &mut self,
         dependent: RscIx,

@@ -38,8 +38,8 @@ impl<'a> Placer<'_, 'a> {
             self.nodes.keys().filter(|n| self.placement_view().is_node_available(scores, *n))
         {
             fits_all |= self.has_capacity(node, &demand);
-            if most_capacity.is_none_or(|resource| {
-                self.placement_view().compare_capacity(node, resource) == Ordering::Less
+            if most_capacity.is_none_or(|best| {
+                self.placement_view().compare_capacity(node, best) == Ordering::Less
             }) {
                 most_capacity = Some(node);
             }
@@ -65,7 +65,8 @@ impl<'a> Placer<'_, 'a> {
         demand.iter().all(|(name, amount)| *amount <= 0 || free(name) >= *amount)
     }
 
-    /// Sums the resource and all unassigned resources that mandatory colocations connect it to.
+    /// Sums the utilization of `rsc` and of all unassigned resources that mandatory colocations
+    /// connect it to.
     fn colocated_utilization(&self, rsc: RscIx) -> HashMap<&'a str, i64> {
         let mut sum = self.rscs[rsc].utilization.clone();
         let mut pending = vec![rsc];
@@ -84,8 +85,8 @@ impl<'a> Placer<'_, 'a> {
         sum
     }
 
-    /// A clone contributes one instance. Its colocations are not followed, because other instances
-    /// may satisfy them.
+    /// Adds the utilization of the unassigned primitives in `rsc` to `sum`. A clone contributes one
+    /// instance, and its colocations are not followed, because other instances may satisfy them.
     fn add_colocated_utilization(
         &self,
         rsc: RscIx,
@@ -154,7 +155,8 @@ impl<'a> Placer<'_, 'a> {
         usable.then_with(capacity).then_with(|| self.nodes[a].name.cmp(&self.nodes[b].name))
     }
 
-    /// A group is represented by its last member.
+    /// The node scores of `rsc`, merged with those of the resources that it is colocated with. A
+    /// group is represented by its last member.
     fn scores_with_primaries(&mut self, rsc: RscIx) -> ScoreRow {
         let resource = &self.rscs[rsc];
         let last =
@@ -162,7 +164,7 @@ impl<'a> Placer<'_, 'a> {
         let representative = last.unwrap_or(rsc);
         let mut scores = self.placement[representative].scores.clone();
         let options =
-            super::colocation::MergeOptions { follow_primaries: true, ..Default::default() };
+            super::colocation::ScoreMergeOptions { follow_primaries: true, ..Default::default() };
         self.merge_colocated_scores(
             representative,
             representative,

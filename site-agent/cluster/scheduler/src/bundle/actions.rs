@@ -37,7 +37,8 @@ impl Transition<'_> {
                 && self.schedule_probes(remote, node)
             {
                 scheduled = true;
-                // The connection's address is known only once the container runs.
+                // The probe waits for the container's start, because the connection's address is
+                // known only once the container runs.
                 let probe = self.find_probe_on_node(remote, node);
                 if let Some(probe) = probe {
                     let start = OrderEndpoint::Operation(replica.container, Task::Start, 0);
@@ -196,7 +197,8 @@ impl Transition<'_> {
         let inside = self.replica_of(rsc).is_some_and(|r| r.inner_instance == Some(rsc));
         if inside || self.rscs[rsc].remote_node.is_none() && self.guest_node_of(container).is_some()
         {
-            // The guest node's connection provides this ordering.
+            // The resource is already ordered against the guest node's connection, and the
+            // connection against the container.
             return;
         }
         let op = |rsc: RscIx, task: Task| OrderEndpoint::Operation(rsc, task, 0);

@@ -1,5 +1,5 @@
-//! Assigning a bundle. The containers come first, like instances of a clone. Then come the address
-//! and connection of each, and last the roles of the instances inside.
+//! Assigns a bundle. Its containers are assigned first, like the instances of a clone. Each
+//! replica's address, connection and inner instance follow, and roles are chosen last.
 
 use crate::arena::RscIx;
 use crate::assign::Placer;

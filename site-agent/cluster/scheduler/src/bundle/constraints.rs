@@ -10,7 +10,8 @@ use crate::score_row::BuiltinScoreRule;
 const OWN_REPLICA_SCORE: i32 = 500;
 
 impl ConstraintBuilder<'_, '_> {
-    /// Limits the clone of each bundle to the nodes inside, and each instance to its own replica.
+    /// Limits each bundle's inner clone to the bundle's guest nodes, and each instance to the guest
+    /// node of its own replica.
     pub(crate) fn confine_to_replicas(&mut self) {
         let rscs = &self.facts.rscs;
         for bundle in rscs.keys() {

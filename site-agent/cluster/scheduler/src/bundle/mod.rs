@@ -69,7 +69,7 @@ impl Facts<'_> {
         value.and_then(|w| w.parse().ok()).unwrap_or(1)
     }
 
-    /// Returns `None` for a bundle's container.
+    /// The guest node that runs inside `container`. Returns `None` for a bundle's container.
     pub(crate) fn guest_node_of(&self, container: RscIx) -> Option<NodeIx> {
         self.rscs[container]
             .hosted_resources

@@ -162,8 +162,8 @@ impl<'a> ConstraintBuilder<'_, 'a> {
         }
     }
 
-    /// A sequential set is represented by one member, because its internal colocations bind the
-    /// rest.
+    /// Colocates `dependent_set` with `primary_set`. One member stands for a sequential set,
+    /// because the colocations within the set make the other members follow it.
     fn colocate_sets(
         &mut self,
         xml: Element<'a>,
@@ -182,7 +182,8 @@ impl<'a> ConstraintBuilder<'_, 'a> {
         let primaries = self.resource_set_members(primary_set);
         let (dependent_role, primary_role) = (role(dependent_set), role(primary_set));
         match (sequential(dependent_set), sequential(primary_set)) {
-            // The first of the dependent set with the last of the primary set.
+            // The dependent set follows its first member, and the last member of the primary set
+            // runs only if all of that set does.
             (true, true) => {
                 if let (Some(dependent), Some(primary)) = (dependents.first(), primaries.last()) {
                     self.add_configured_colocation(

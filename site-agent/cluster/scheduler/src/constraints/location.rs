@@ -88,7 +88,8 @@ impl<'a> ConstraintBuilder<'_, 'a> {
         discover: ResourceDiscovery,
     ) {
         if discover == ResourceDiscovery::Exclusive {
-            // This also counts if the rule matches no node. The resource may then run nowhere.
+            // Discovery becomes exclusive even if the constraint matches no node. The resource may
+            // then be unable to run anywhere.
             self.constraints[rsc].exclusive_discover = true;
         }
         if nodes.is_empty() {

@@ -42,7 +42,6 @@ pub(crate) struct Constraints<'a> {
 
 index_by!(Constraints<'_>, rscs, RscIx, RscConstraints);
 
-/// The constraints of one resource.
 #[derive(Default)]
 pub(crate) struct RscConstraints {
     /// Scores from locations, stickiness and failures. Placement starts from a copy.
@@ -54,7 +53,8 @@ pub(crate) struct RscConstraints {
     pub tickets: Vec<usize>,
     /// The resource is probed only on nodes with `resource-discovery="exclusive"`.
     pub exclusive_discover: bool,
-    /// The shutdown lock that applies: the node, and seconds since 1970.
+    /// The node that a shutdown lock ties the resource to, and the time of the shutdown in seconds
+    /// since 1970.
     pub shutdown_lock: Option<(NodeIx, i64)>,
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct RscConstraints {
 pub(crate) struct OrderGate {
     /// The pseudo action's key in the graph.
     pub name: String,
-    /// The gate is runnable once this many of its predecessors are.
+    /// The pseudo action is runnable once this many of its predecessors are.
     pub min_runnable: u32,
 }
 
@@ -75,7 +75,8 @@ impl<'a> Constraints<'a> {
         self[primary].colocations_as_primary.push(ix);
     }
 
-    /// Includes indirect dependencies. Empty unless `task` is a start, promotion or `migrate_from`.
+    /// The tickets that `rsc` needs for `task`, directly or through resources that it depends on.
+    /// Empty unless `task` is a start, promotion or `migrate_from`.
     pub(crate) fn tickets_required_for(
         &self,
         facts: &Facts<'_>,
@@ -117,7 +118,7 @@ pub(crate) fn evaluate_constraints<'a>(
     };
     let scores = builder.initial_node_scores();
     for rsc in facts.rscs.keys() {
-        let (allowed, lock) = (scores.clone(), facts.rscs[rsc].recorded_lock);
+        let (allowed, lock) = (scores.clone(), facts.rscs[rsc].recorded_shutdown_lock);
         builder.constraints.rscs.push(RscConstraints {
             node_scores: allowed,
             shutdown_lock: lock,
@@ -133,12 +134,13 @@ pub(crate) fn evaluate_constraints<'a>(
     builder.hold_resources_without_fence_device();
     builder.colocate_group_members();
     builder.apply_shutdown_locks();
-    builder.apply_node_criteria();
+    builder.compute_base_node_scores();
     builder.add_container_constraints();
     Sealed::new(builder.constraints)
 }
 
-/// Working state of the constraint stage. Only this type can write the constraints.
+/// Working state of the constraint stage. After this stage, only `feedback.rs` can change the
+/// constraints.
 pub(crate) struct ConstraintBuilder<'s, 'a> {
     pub facts: &'s Facts<'a>,
     pub status: &'s mut Sealed<Status>,

@@ -4,8 +4,8 @@
 //! nothing. It stops nothing either, because it could not start it again. Pacemaker calls this
 //! "resource start-up disabled". Probes and recurring monitors continue.
 //!
-//! A resource that has lost its ticket is the exception. It stops, and so does whatever an
-//! ordering stops before it. None of them starts elsewhere.
+//! A resource that has lost its ticket is the exception. It stops, along with every resource that
+//! must stop before it. None of them starts elsewhere.
 
 use crate::action::{OrderEndpoint, Task, flag};
 use crate::arena::RscIx;
@@ -24,7 +24,7 @@ impl ConstraintBuilder<'_, '_> {
                 continue;
             }
             if !must_stop[rsc.0 as usize] {
-                self.hold_unmanaged(rsc);
+                self.unmanage_for_missing_fence_device(rsc);
                 continue;
             }
             let current_nodes = self.rscs[rsc].running_on.clone();

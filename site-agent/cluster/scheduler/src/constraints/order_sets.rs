@@ -123,8 +123,8 @@ impl<'a> ConstraintBuilder<'_, 'a> {
                 }
             }
         } else {
-            let gate =
-                self.ensure_gate(format!("one-or-more:{id}:{}", self.constraints.gates.len()), 1);
+            let gate = self
+                .ensure_order_gate(format!("one-or-more:{id}:{}", self.constraints.gates.len()), 1);
             for member in &first_set.members {
                 self.add_order(
                     OrderEndpoint::Operation(*member, first_set.task, 0),

@@ -128,8 +128,10 @@ impl<'a> ConstraintBuilder<'_, 'a> {
             let mut backward = order_flags(kind, inverse_then, Symmetry::Backward);
             let activates = matches!(inverse_first, Task::Start | Task::Promote);
             if minimum > 0 || activates {
-                // Stopping one instance must not stop dependents while enough others run. Likewise,
-                // a start or promotion must not force the action before it.
+                // The reverse ordering only sequences the actions in two cases. With a minimum of
+                // instances, stopping one must not stop dependents while enough others run. And if
+                // the reverse ordering ends in a start or promotion, that must not force the
+                // earlier action.
                 backward &= flag::ORDERED;
             }
             self.add_order(
@@ -140,7 +142,8 @@ impl<'a> ConstraintBuilder<'_, 'a> {
         }
     }
 
-    /// Inserts a gate, so that `then` needs only `minimum` instances of `first` to be runnable.
+    /// Puts a pseudo action between the instances of `first` and `then`, so that `then` can run
+    /// once `minimum` instances are runnable.
     fn order_after_min_instances(
         &mut self,
         id: &str,
@@ -149,7 +152,7 @@ impl<'a> ConstraintBuilder<'_, 'a> {
         forward: u32,
         minimum: u32,
     ) {
-        let gate = self.ensure_gate(format!("clone-one-or-more:{id}"), minimum);
+        let gate = self.ensure_order_gate(format!("clone-one-or-more:{id}"), minimum);
         for instance in self.rscs[first.rsc].children.clone() {
             self.add_order(
                 OrderEndpoint::Operation(instance, first.task, 0),
@@ -178,8 +181,9 @@ impl<'a> ConstraintBuilder<'_, 'a> {
         });
     }
 
-    /// Finds or creates the gate, which is runnable once `minimum` of its predecessors are.
-    pub(super) fn ensure_gate(&mut self, name: String, minimum: u32) -> GateIx {
+    /// Finds or creates the pseudo action `name`, which is runnable once `minimum` of its
+    /// predecessors are.
+    pub(super) fn ensure_order_gate(&mut self, name: String, minimum: u32) -> GateIx {
         let gates = &mut self.constraints.gates;
         let ix = *self.gate_by_name.entry(name).or_insert_with_key(|name| {
             gates.push(OrderGate { name: name.clone(), min_runnable: minimum })

@@ -24,8 +24,8 @@ impl ConstraintBuilder<'_, '_> {
         scores
     }
 
-    /// Applies locations, stickiness and `migration-threshold`.
-    pub(crate) fn apply_node_criteria(&mut self) {
+    /// Applies locations, exclusive discovery, stickiness and `migration-threshold`.
+    pub(crate) fn compute_base_node_scores(&mut self) {
         self.apply_locations();
         for rsc in self.rscs.keys() {
             if self.rscs[rsc].kind != ResourceKind::Primitive {
@@ -80,7 +80,7 @@ impl ConstraintBuilder<'_, '_> {
         }
     }
 
-    /// Also bans all members of a collective.
+    /// Also bans all members of a group, clone or bundle.
     fn ban_for_threshold(&mut self, rsc: RscIx, node: NodeIx) {
         if self.constraints[rsc].node_scores[node.0 as usize].is_allowed {
             self.constraints[rsc].node_scores.add_score(

@@ -62,8 +62,8 @@ impl<'a> ConstraintBuilder<'_, 'a> {
         }
     }
 
-    /// Bans, freezes or fences for each primitive under `rsc` if the ticket is missing or on
-    /// standby.
+    /// If the ticket is missing or on standby, applies the loss policy to each primitive under
+    /// `rsc`. That may ban the primitive, freeze it, or fence its nodes.
     fn apply_loss_policy(
         &mut self,
         rsc: RscIx,

@@ -104,9 +104,9 @@ impl Transition<'_> {
         graph
     }
 
-    /// Drops capacity and serialization edges that close a cycle, which would deadlock. The later
-    /// resource yields: it stops waiting for capacity, but others still wait for the capacity that
-    /// it frees.
+    /// Drops capacity and serialization edges that close a cycle, which would deadlock. Resource
+    /// actions are examined first, newest first. The resource that was scheduled later therefore
+    /// stops waiting for capacity, while others still wait for the capacity that it frees.
     fn break_soft_cycles(&self, graph: &mut TransitionGraph) {
         let soft = flag::SERIALIZE | flag::WAIT_FOR_CAPACITY;
         let is_soft = |first: ActIx, then: ActIx| {

@@ -185,12 +185,15 @@ fn draw_svg(boxes: &[SvgBox], before: &[Vec<usize>]) -> String {
             style { (SVG_STYLESHEET) }
             rect width="100%" height="100%" stroke="none" {}
             @for (then, firsts) in before.iter().enumerate() {
-                @for first in essential_predecessors(firsts, before, &column) { path d=(curve(first, then)) {} }
+                @for first in essential_predecessors(firsts, before, &column) {
+                    path d=(curve(first, then)) {}
+                }
             }
             @for (i, drawn) in boxes.iter().enumerate() {
                 g.(drawn.class) {
                     @if !drawn.tooltip.is_empty() { title { (drawn.tooltip) } }
-                    rect x=(left[column[i]]) y=(top(i)) width=(width(i)) height=(BOX_HEIGHT_PX) rx="4" {}
+                    rect x=(left[column[i]]) y=(top(i))
+                        width=(width(i)) height=(BOX_HEIGHT_PX) rx="4" {}
                     text x=(left[column[i]] + 6) y=(top(i) + 16) { (drawn.label) }
                 }
             }

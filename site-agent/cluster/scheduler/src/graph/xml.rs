@@ -138,7 +138,7 @@ impl<'a> Transition<'a> {
         }
     }
 
-    /// The cluster member that relays an action to a remote node.
+    /// The cluster node that relays an action to a remote node.
     fn router_node(&self, ix: ActIx) -> Option<crate::arena::NodeIx> {
         let connection = self.nodes[self.actions[ix].node?].connection?;
         let c = &self.rscs[connection];
@@ -198,7 +198,7 @@ impl<'a> Transition<'a> {
                 }
                 add("clone_max", c.clone_max.to_string());
                 add("clone_node_max", c.clone_node_max.to_string());
-                add("globally_unique", c.unique.to_string());
+                add("globally_unique", c.globally_unique.to_string());
                 add("notify", c.notify.to_string());
                 if c.promotable {
                     for prefix in ["promoted", "master"] {
@@ -208,7 +208,7 @@ impl<'a> Transition<'a> {
                 }
             }
             if let Some(options) = self.action_op_options(action) {
-                add("timeout", options.timeout.to_string());
+                add("timeout", options.timeout_ms.to_string());
                 if options.xml.is_some() {
                     add("name", action.task.as_str().to_owned());
                 }

@@ -29,14 +29,14 @@ impl Transition<'_> {
                 if order.flags == flag::ORDERED
                     && self.rscs[rsc].kind == ResourceKind::Bundle
                     && self.inner_clone_notifies(rsc)
-                    && self.is_end_outside(rsc, order.then) =>
+                    && self.is_endpoint_outside(rsc, order.then) =>
             {
-                // An advisory ordering does not apply to the stop of a notifying bundle. See
-                // `task_to_wait_for`.
+                // An optional ordering does not make an outside resource wait for the stop of a
+                // bundle whose inner clone uses notifications.
                 return;
             }
-            // As in Pacemaker, a counted ordering waits for a collective's action to begin, not to
-            // complete.
+            // As in Pacemaker, an ordering that needs only some of its inputs waits for the action
+            // of a group or clone to begin, not to complete.
             OrderEndpoint::Operation(rsc, task, interval)
                 if order.flags & flag::MIN_RUNNABLE != 0
                     && self.rscs[rsc].kind != ResourceKind::Primitive =>
@@ -49,7 +49,9 @@ impl Transition<'_> {
         };
         for first in firsts {
             match order.then {
-                OrderEndpoint::Action(then) => self.link_unless_nested(first, then, order.flags),
+                OrderEndpoint::Action(then) => {
+                    self.add_edge_unless_to_own_container(first, then, order.flags);
+                }
                 OrderEndpoint::Operation(rsc, task, interval) => {
                     let mut flags = order.flags;
                     // The stop that cleans up a dangling migration does not imply a start.
@@ -60,8 +62,8 @@ impl Transition<'_> {
                         flags &= !flag::FIRST_IMPLIES_THEN;
                     }
                     for then in self.find_actions(rsc, task, interval) {
-                        if !self.actions[then].is_placeholder {
-                            self.link_unless_nested(first, then, flags);
+                        if !self.actions[then].is_blocking_placeholder {
+                            self.add_edge_unless_to_own_container(first, then, flags);
                         }
                     }
                 }
@@ -71,7 +73,7 @@ impl Transition<'_> {
 
     /// Skips an edge from an action on a guest to that guest's container unless it has `PRESERVE`:
     /// stopping the container stops everything in it.
-    fn link_unless_nested(&mut self, first: ActIx, then: ActIx, flags: u32) {
+    fn add_edge_unless_to_own_container(&mut self, first: ActIx, then: ActIx, flags: u32) {
         let guest = self.actions[first].node.and_then(|n| self.nodes[n].connection);
         let container = guest.and_then(|c| self.rscs[c].container);
         let nested = container.is_some() && container == self.actions[then].rsc;
@@ -80,8 +82,9 @@ impl Transition<'_> {
         }
     }
 
-    /// Outside resources wait for a collective's completion, and its members wait only for its
-    /// beginning. Creates a placeholder if a start, stop, promotion or demotion is missing.
+    /// Returns the actions of `rsc` that `then` must wait for. If `rsc` is a group or clone,
+    /// outside resources wait for its completion, and its members only for its beginning. If a
+    /// needed start, stop, promotion or demotion does not exist, a placeholder is created.
     fn resolve_first_actions(
         &mut self,
         rsc: RscIx,
@@ -91,7 +94,7 @@ impl Transition<'_> {
     ) -> Vec<ActIx> {
         let task = self.task_to_wait_for(rsc, task, then);
         if task.initiating_task() != task
-            && self.is_end_outside(rsc, then)
+            && self.is_endpoint_outside(rsc, then)
             && let Some(notified) = self.post_notify_confirmation(rsc, task.initiating_task())
         {
             return vec![notified];
@@ -110,7 +113,7 @@ impl Transition<'_> {
         if self.rscs[rsc].kind == ResourceKind::Primitive {
             // The action will not run. The placeholder blocks the actions that require it.
             let ix = self.ensure_op(rsc, task, interval, None, true);
-            self.actions[ix].is_placeholder = true;
+            self.actions[ix].is_blocking_placeholder = true;
             vec![ix]
         } else {
             vec![self.ensure_pseudo_op(rsc, task, true)]
@@ -122,13 +125,14 @@ impl Transition<'_> {
         if r.kind == ResourceKind::Primitive
             || r.kind == ResourceKind::Bundle && self.inner_clone_notifies(rsc)
         {
-            // Notifications complete on the inner clone, not on the bundle.
+            // A primitive has no completion marker. That of a bundle with notifications is not
+            // used, because the notifications complete on the inner clone.
             return task;
         }
-        if self.is_end_outside(rsc, then) { task.completion_task() } else { task }
+        if self.is_endpoint_outside(rsc, then) { task.completion_task() } else { task }
     }
 
-    fn is_end_outside(&self, rsc: RscIx, end: OrderEndpoint) -> bool {
+    fn is_endpoint_outside(&self, rsc: RscIx, end: OrderEndpoint) -> bool {
         let other = match end {
             OrderEndpoint::Action(ix) => self.actions[ix].rsc,
             OrderEndpoint::Operation(rsc, ..) => Some(rsc),

@@ -15,8 +15,8 @@ impl Colocation<'_> {
 }
 
 impl Transition<'_> {
-    /// A blocked member leaves its collective incomplete. Resources with a mandatory colocation
-    /// with the collective therefore cannot start on that member's node.
+    /// A blocked member leaves its group or clone incomplete. Resources that must run with that
+    /// group or clone therefore cannot start on the member's node.
     pub(super) fn block_colocated_with_blocked_members(&mut self, worklist: &mut Worklist) {
         for rsc in self.rscs.keys() {
             let is_blocked =

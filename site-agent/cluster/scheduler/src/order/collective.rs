@@ -13,8 +13,9 @@ pub(super) struct ActionFlags {
 }
 
 impl Transition<'_> {
-    /// Aggregates a collective's flags over its members, restricted to `node` if given. Also
-    /// updates the collective's own action to match.
+    /// For the action of a group, clone or bundle, combines the flags of its members' actions,
+    /// restricted to `node` if given. This may also make the action itself required or unrunnable.
+    /// Other actions return their own flags.
     pub(super) fn effective_flags(&mut self, ix: ActIx, node: Option<NodeIx>) -> ActionFlags {
         let a = &self.actions[ix];
         let own_flags =

@@ -12,9 +12,9 @@ use crate::model::{NodeKind, Role};
 enum ConnectionState {
     /// The connection is down, but will be attempted.
     Unknown,
-    /// The connection is active on a healthy member and is not being shut down.
+    /// The connection is active on a healthy cluster node and is not being shut down.
     Alive,
-    /// The connection is migrating, or is being recovered from a lost member.
+    /// The connection is migrating, or is being recovered from a lost cluster node.
     Moving,
     /// The connection is stopped or is stopping cleanly.
     Stopped,
@@ -98,8 +98,9 @@ impl Transition<'_> {
         );
     }
 
-    /// A new connection has no recurring operations, so its start must restart those of resources
-    /// that stay on the node.
+    /// The flags for ordering the recurring operation `ix` after its node's connection. Recurring
+    /// operations do not survive a reconnect, so the connection's start restarts `ix` if the
+    /// resource stays on the node.
     fn recurring_restart_flags(&self, ix: ActIx) -> u32 {
         let action = &self.actions[ix];
         let stays = action.rsc.is_some_and(|r| {
@@ -125,7 +126,8 @@ impl Transition<'_> {
             }
             // Stopping the failed container implies these actions.
             Task::Stop | Task::Demote if failed => {}
-            // Monitors are cancelled before the stop, over the existing connection.
+            // A cancellation uses the existing connection, so it does not wait for the connection's
+            // start.
             Task::Cancel => {}
             Task::Stop | Task::Demote => self.order_before_stop_of(ix, connection, 0),
             _ if recurring => {
@@ -152,7 +154,8 @@ impl Transition<'_> {
                 if state == ConnectionState::Alive
                     || self.placement[connection].next_role == Role::Stopped =>
             {
-                // Restarting a connection does not stop the resources on its node.
+                // The connection's stop forces the resource's stop only if the connection stays
+                // down. A mere restart of the connection leaves the node's resources running.
                 let stays_stopped = self.placement[connection].next_role == Role::Stopped;
                 let flags = if stays_stopped { flag::THEN_IMPLIES_FIRST } else { 0 };
                 self.order_before_stop_of(ix, connection, flags);

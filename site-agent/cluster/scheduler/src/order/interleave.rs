@@ -17,8 +17,8 @@ impl Transition<'_> {
         if a == b || !has_instances(a) || !has_instances(b) {
             return false;
         }
-        // The dependent clone's `interleave` decides. For stops and demotions, the dependent comes
-        // first.
+        // The `interleave` setting of the dependent clone decides. That is the clone of `then`,
+        // except for stops and demotions, where the dependent acts first.
         let is_stopping = matches!(self.base_task(first), Task::Stop | Task::Demote);
         if is_stopping { self.rscs[a].interleave } else { self.rscs[b].interleave }
     }
@@ -158,8 +158,8 @@ impl Transition<'_> {
         }
     }
 
-    /// Finds the instance of `clone` on the same node. `current` selects present instead of
-    /// assigned nodes.
+    /// Finds the active instance of `clone` on the same node as `instance`. With `current`,
+    /// compares the nodes where they run now, otherwise the assigned ones.
     fn find_partner_instance(&self, instance: RscIx, clone: RscIx, current: bool) -> Option<RscIx> {
         let node_of = |rsc: RscIx| -> Option<NodeIx> {
             if current {
@@ -186,7 +186,8 @@ impl Transition<'_> {
 }
 
 impl Task {
-    /// With `wait`, an instance that is a group is ordered by its completion action.
+    /// Returns the completion marker, such as `Running` for `Start`, if `wait` is set and the
+    /// resource is not a primitive.
     fn completion_if_collective(self, kind: ResourceKind, wait: bool) -> Self {
         if wait && kind != ResourceKind::Primitive { self.completion_task() } else { self }
     }

@@ -29,7 +29,10 @@ impl Transition<'_> {
             let then_stops = matches!(order.then, OrderEndpoint::Operation(_, Task::Stop, _));
             let stops_own_container =
                 then_stops && then_rsc.is_some() && then_rsc == self.rscs[first].container;
-            let unfences = matches!(order.then, OrderEndpoint::Action(ix) if self.actions[ix].task == Task::Fence);
+            let unfences = matches!(
+                order.then,
+                OrderEndpoint::Action(ix) if self.actions[ix].task == Task::Fence
+            );
             if then_rsc == Some(first) || stops_own_container || unfences {
                 continue;
             }
@@ -78,8 +81,9 @@ impl Transition<'_> {
         }
     }
 
-    /// For a member of a cloned, non-interleaved group, returns the required stops in the other
-    /// assigned instances. The clone can start only after every member has been probed.
+    /// For a member of a cloned, non-interleaved group, returns the required stops in the clone's
+    /// other assigned instances. These stops should wait for the member's probe: the clone starts
+    /// nothing before that probe, so stopping earlier would only lengthen a restart.
     fn stops_in_other_instances(&self, member: RscIx) -> Vec<ActIx> {
         let group = self.rscs[member].parent.filter(|g| self.rscs[*g].kind == ResourceKind::Group);
         let clone = group.and_then(|g| self.rscs[g].parent);
@@ -128,7 +132,7 @@ impl Transition<'_> {
                 if !self.is_within(probed, rsc) {
                     for child in &self.rscs[rsc].children {
                         let begin = self.find_actions(*child, a.task, 0).into_iter();
-                        stack.extend(begin.filter(|b| !self.actions[*b].is_placeholder));
+                        stack.extend(begin.filter(|b| !self.actions[*b].is_blocking_placeholder));
                     }
                 }
             }
@@ -137,7 +141,8 @@ impl Transition<'_> {
                 Task::Promote => Some(Task::Demote),
                 _ => None,
             };
-            // The caller handles resources of the same collective.
+            // Skip resources in the same group or clone as `probed`, because
+            // `order_probes_before_restarts` collects their stops itself.
             if let Some(inverse_task) =
                 inverse_task.filter(|_| self.top_level_of(probed) != self.top_level_of(rsc))
             {
@@ -166,7 +171,8 @@ impl Transition<'_> {
                 }
             }
         }
-        // In an interleaved clone, only the instance on the probed resource's assigned node waits.
+        // Of an interleaved clone's stops, only those on the probed resource's assigned node wait
+        // for the probe. This applies only if the probed resource is a top-level primitive.
         let assigned_node =
             self.placement[probed].assigned_node.filter(|_| self.rscs[probed].parent.is_none());
         stops.retain(|stop| {

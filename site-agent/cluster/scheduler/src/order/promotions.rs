@@ -1,8 +1,9 @@
-//! The last check of `promoted-max`. It counts the instances that stay promoted.
+//! A final check of `promoted-max`, which also counts instances that cannot be demoted.
 //!
-//! Placement chooses whom to promote before it is known which demotions can run. Two primaries
-//! lose data, while no primary only loses time. So this check blocks each promotion that would
-//! exceed the limit. It changes the action and leaves the placement as it is.
+//! Placement chooses the instances to promote before it is known which demotions can run. One
+//! promoted instance too many can lose data, while one too few only costs time. This check
+//! therefore blocks each promotion that would exceed the limit. It changes only the action, not the
+//! placement.
 
 use crate::Error;
 use crate::action::Task;

@@ -78,11 +78,12 @@ impl Transition<'_> {
             worklist.push(ix);
         }
         for ix in self.actions.keys() {
-            // Actions that are unrunnable from the outset never trigger the change detection below.
+            // The loop below blocks colocated dependents only when an action becomes unrunnable, so
+            // handle the actions that are already unrunnable here.
             self.block_colocated_dependents(ix, &mut worklist);
         }
         self.block_colocated_with_blocked_members(&mut worklist);
-        // Flags change at most a few times each.
+        // Each flag changes only a few times, so correct propagation stays far below this budget.
         let mut budget = MAX_VISITS_PER_ACTION * (self.actions.len() + 10);
         while let Some(then) = worklist.pop() {
             self.propagate_incoming_edges(then, &mut worklist);
@@ -96,7 +97,7 @@ impl Transition<'_> {
 
     fn propagate_incoming_edges(&mut self, then: ActIx, worklist: &mut Worklist) {
         let old_then = (self.actions[then].optional, self.actions[then].runnable);
-        let requires_any = self.actions[then].is_gate;
+        let requires_any = self.actions[then].needs_only_some_inputs;
         let mut changed_then = false;
         let edges: Vec<Edge> = self.actions[then].predecessors.clone();
         if requires_any {
@@ -155,7 +156,8 @@ impl Transition<'_> {
         for after in &self.actions[ix].successors {
             worklist.push(*after);
         }
-        // The actions of enclosing collectives aggregate this action's flags.
+        // The flags of an enclosing group's or clone's actions are derived from this action, so
+        // revisit those actions too.
         let mut ancestor = self.actions[ix].rsc.and_then(|r| self.rscs[r].parent);
         let task = self.actions[ix].task;
         while let Some(parent) = ancestor {
@@ -232,9 +234,9 @@ impl Transition<'_> {
                 }
             }
             if bit == flag::THEN_IMPLIES_FIRST && self.is_clone_action(then) {
-                // Only the clone's actions on the node of `first` count. Stopping one instance does
-                // not stop dependents, because the clone remains available while it can run on any
-                // node.
+                // The clone's action forces `first` only if it is required on the node of `first`.
+                // A clone's stop never forces it here, because stopping one instance leaves the
+                // clone available on other nodes.
                 let first_node = self.actions[first].node;
                 let then_stops = self.actions[then].task.initiating_task() == Task::Stop;
                 if first_node.is_some()
@@ -321,8 +323,8 @@ impl Transition<'_> {
             || then_action.task == Task::Start && flags & flag::FIRST_IMPLIES_THEN != 0;
         let follows_stop = first_action.task == Task::Stop && waits && unrelated;
         let mut changed = ChangedEnds::default();
-        // An unmanaged resource delays nothing, and a stop by fencing is never delayed, unless the
-        // first resource is blocked.
+        // If the resource of `first` is blocked, its stop always blocks `then`. Otherwise it does
+        // not if that resource is unmanaged, or if `then` is a stop implied by fencing.
         let blocked = first_action.rsc.is_some_and(|r| self.status[r].blocked);
         let unmanaged = first_action.rsc.is_some_and(|r| !self.status[r].managed);
         let blockable =
@@ -347,7 +349,8 @@ impl Transition<'_> {
         changed
     }
 
-    /// Such a stop never runs, so it must not force other resources to stop.
+    /// The stop of a failed, unmanaged primitive never runs, so it must not force other resources
+    /// to stop.
     fn is_stop_of_failed_unmanaged(&self, stop: ActIx) -> bool {
         let a = &self.actions[stop];
         a.task == Task::Stop
@@ -357,15 +360,16 @@ impl Transition<'_> {
             })
     }
 
-    /// Used to keep two colocated resources from blocking each other.
+    /// True if a colocation makes the resource of the action `dependent` depend on the resource of
+    /// the action `primary`.
     fn are_resources_colocated(&self, dependent: ActIx, primary: ActIx) -> bool {
         let (dependent, primary) = (self.actions[dependent].rsc, self.actions[primary].rsc);
         let with = |c: &ColIx| Some(self.constraints.colocations[*c].dependent) == dependent;
         primary.is_some_and(|p| self.constraints[p].colocations_as_primary.iter().any(with))
     }
 
-    /// Resources colocated with a cloned group depend only on whether the clone may start, not on
-    /// whether any instance can.
+    /// Cloned groups are a special case for colocation: their dependents are blocked when an
+    /// ordering keeps the clone from starting, but not merely because no instance can start.
     fn is_cloned_group_action(&self, ix: ActIx) -> bool {
         let instance = |r: RscIx| self.rscs[r].children.first().map(|i| self.rscs[*i].kind);
         self.is_clone_action(ix)
@@ -422,8 +426,8 @@ impl Transition<'_> {
         changed
     }
 
-    /// Applies the ordering flag `bit` to `then`, and recursively to its members if it belongs to a
-    /// collective.
+    /// Applies the ordering flag `bit` between `first` and `then`. If `then` belongs to a group,
+    /// clone or bundle, the flag is also applied to the actions of its members.
     #[expect(clippy::too_many_arguments, reason = "an edge has this many parts")]
     pub(super) fn propagate_ordering_flag(
         &mut self,
@@ -471,8 +475,8 @@ impl Transition<'_> {
                     self.propagate_between_actions(first, then, first_flags, filter, bit, worklist);
                 let task = self.actions[then].task;
                 if matches!(task, Task::Notify | Task::Notified) {
-                    // An instance's own notify actions are unrelated: they report a stop by
-                    // fencing.
+                    // Do not descend into the instances. The only notify actions that they have at
+                    // this point report a stop by fencing, which is unrelated to this ordering.
                     return changed;
                 }
                 for instance in self.instances_for_task(rsc, task) {

@@ -63,7 +63,7 @@ fn write_summary(cluster: &UnpackedCluster<'_>, out: &mut Document, root: NodeId
     let summary = out.append_element(root, "summary");
     append_element(out, summary, "stack", &[("type", "tierce")]);
     let quorum = ("with_quorum", bool_str(cluster.quorate));
-    match cluster.dc {
+    match cluster.coordinator {
         Some(dc) => {
             let dc = &cluster.nodes[dc];
             let attributes = [("present", "true"), ("name", &*dc.name), ("id", &*dc.id), quorum];
@@ -146,7 +146,7 @@ fn write_resource(cluster: &UnpackedCluster<'_>, rsc: RscIx, out: &mut Document,
             let attributes = [
                 ("id", resource.id.as_str()),
                 bool_attr("multi_state", resource.promotable),
-                bool_attr("unique", resource.unique),
+                bool_attr("unique", resource.globally_unique),
                 bool_attr("maintenance", resource.maintenance),
                 ("managed", managed),
                 ("disabled", disabled),

@@ -115,8 +115,9 @@ fn execute_action(
                 "  * Resource action: {:<15} delete on {node}",
                 transition.history_id(rsc, a.node)
             );
-            // crm_simulate keeps the history in its final status, including nodes that appear only
-            // there. Delete it only for structured output.
+            // Pacemaker's `crm_simulate` does not delete the history here, so its final status
+            // still lists nodes that only the history mentions. The text output must match that, so
+            // the history is deleted only for requests with `details`.
             if request.details {
                 let (rsc, instance) =
                     (transition.history_id(rsc, a.node), transition.rscs[rsc].id.clone());

@@ -74,7 +74,7 @@ fn set_cluster_option(doc: &mut Document, name: &str, value: &str) {
     let configuration = ensure_child(doc, root, "configuration");
     let config = ensure_child(doc, configuration, "crm_config");
     let set = ensure_child(doc, config, "cluster_property_set");
-    history::set_attribute(doc, set, name, value);
+    history::set_nvpair(doc, set, name, value);
 }
 
 fn ensure_child(doc: &mut Document, parent: NodeId, name: &str) -> NodeId {

@@ -1,7 +1,7 @@
 //! Simulation of a transition and of the resulting cluster state.
 //!
-//! `run` takes a CIB and produces the output of `crm_simulate`. The graph is executed in waves, the
-//! results are written into the status section, and the CIB is then unpacked again.
+//! `run` takes a CIB and produces the output of `crm_simulate`. It pretends to execute the graph,
+//! writes the results into the status section, and unpacks the CIB again to report the new state.
 
 mod crm_mon;
 mod execute;
@@ -208,10 +208,12 @@ fn apply_execution(
     Ok(())
 }
 
-/// Saves `node_fenced` of each remote node so that it can be restored.
+/// Returns `node_fenced` of each remote node, so that the caller can restore it after a simulated
+/// fencing.
 ///
-/// Unlike a real cluster, crm_simulate does not record a new fencing there, so it shows the node as
-/// unclean during `reconnect_interval`. Requests with `details` get the real cluster's behaviour.
+/// Pacemaker's `crm_simulate` does not update this attribute, and therefore shows a fenced remote
+/// node as unclean during `reconnect_interval`. Restoring the value reproduces that output.
+/// Requests with `details` skip this and behave like a real cluster.
 fn node_fenced_attributes(doc: &Document) -> Vec<(NodeId, String)> {
     let status = doc.root().child("status");
     let states = status.iter().flat_map(|s| s.children_named("node_state"));

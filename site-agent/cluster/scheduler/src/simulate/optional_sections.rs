@@ -50,7 +50,7 @@ fn write_node_attributes(cluster: &UnpackedCluster<'_>, out: &mut String) {
     }
 }
 
-/// Uses the resource ids and the order of the history.
+/// Lists resources in the order of the status section, under the ids that the history uses.
 fn write_fail_counts(cluster: &UnpackedCluster<'_>, out: &mut String) {
     if !cluster.nodes.keys().any(|node| cluster.status[node].online) {
         return;
@@ -85,7 +85,8 @@ fn write_fail_counts(cluster: &UnpackedCluster<'_>, out: &mut String) {
 }
 
 fn write_failed_actions(cluster: &UnpackedCluster<'_>, out: &mut String) {
-    // A missing agent is not listed as a failure. It only bans the resource from that node.
+    // A probe that finds the agent unavailable is not listed as a failure. In an opt-in cluster,
+    // neither is any operation that returned "not installed" (5).
     let failed = |op: Element<'_>| {
         let entry = HistoryEntry::from_xml(op);
         entry.is_some_and(|e| {

@@ -22,8 +22,8 @@ pub(crate) fn is_disabled(cluster: &UnpackedCluster<'_>, rsc: RscIx) -> bool {
     }
 }
 
-/// crm_simulate omits a collective whose active members are all unmanaged and on offline nodes.
-/// `ClusterSnapshot` still reports them.
+/// Pacemaker's `crm_simulate` omits a group, clone or bundle whose active members are all unmanaged
+/// and on offline nodes. `ClusterSnapshot` still reports those members.
 fn is_hidden_collective(cluster: &UnpackedCluster<'_>, collective: RscIx) -> bool {
     let mut primitives = Vec::new();
     cluster.collect_primitives(collective, &mut primitives);
@@ -113,7 +113,7 @@ fn write_primitive_line(cluster: &UnpackedCluster<'_>, rsc: RscIx, depth: usize,
     let name =
         if cluster.is_in_anonymous_clone(rsc) { resource.base_id } else { resource.id.as_str() };
     let node = match resource.running_on.as_slice() {
-        [] => resource.recorded_lock.map(|(n, _)| n),
+        [] => resource.recorded_shutdown_lock.map(|(n, _)| n),
         [only] => Some(*only),
         _ => None,
     };
@@ -163,7 +163,7 @@ fn write_resource_line(
     let list = format_flags(&[
         (unclean, "UNCLEAN"),
         (monitoring, "Monitoring"),
-        (resource.recorded_lock.is_some() && resource.running_on.is_empty(), "LOCKED"),
+        (resource.recorded_shutdown_lock.is_some() && resource.running_on.is_empty(), "LOCKED"),
         (disabled, "disabled"),
         (cluster.status[rsc].blocked, "blocked"),
         (
@@ -240,7 +240,7 @@ fn render_clone(cluster: &UnpackedCluster<'_>, rsc: RscIx, depth: usize, out: &m
     let inner = resource.children.first().map_or("", |i| cluster.rscs[*i].base_id);
     let suffix = format_flags(&[
         (resource.promotable, "promotable"),
-        (resource.unique, "unique"),
+        (resource.globally_unique, "unique"),
         (is_disabled(cluster, rsc), "disabled"),
         (!cluster.status[rsc].managed && !resource.maintenance, "unmanaged"),
         (resource.maintenance, "maintenance"),
@@ -253,7 +253,7 @@ fn render_clone(cluster: &UnpackedCluster<'_>, rsc: RscIx, depth: usize, out: &m
         let active = may_be_active(cluster, *instance);
         let failed = nodes.is_empty() && has_failed_primitive(cluster, *instance);
         let needs_own_line =
-            resource.unique || !is_collapsible(cluster, *instance) && (active || failed);
+            resource.globally_unique || !is_collapsible(cluster, *instance) && (active || failed);
         if i.removed && !active {
             continue;
         }
@@ -280,11 +280,12 @@ fn render_clone(cluster: &UnpackedCluster<'_>, rsc: RscIx, depth: usize, out: &m
     list("Promoted", promoted, out);
     let active = if resource.promotable { "Unpromoted" } else { "Started" };
     list(active, started, out);
-    if !resource.unique {
+    if !resource.globally_unique {
         let mut running = Vec::new();
         collect_active_nodes(cluster, rsc, &mut running);
-        // In an asymmetric cluster, list only the nodes with a score from the history or, if there
-        // are none, the nodes on which the clone's state is known.
+        // Decide which nodes to list as stopped. A symmetric cluster lists all. An opt-in cluster
+        // lists the nodes for which the history gave the clone a score, or, if there are no such
+        // scores, the nodes on which the clone's state is known.
         let scores: Vec<_> = cluster.history_scores.iter().filter(|(of, _)| *of == rsc).collect();
         let has_score =
             |n: NodeIx| scores.iter().any(|(_, l)| l.node_scores.iter().any(|(at, _)| *at == n));

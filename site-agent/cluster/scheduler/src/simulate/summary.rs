@@ -13,7 +13,7 @@ use crate::plan::Plan;
 /// The kind of a change. It is displayed as `crm_simulate` prints it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ChangeKind {
-    /// With the action of the device, such as `reboot` or `off`.
+    /// Holds the fencing action, such as `reboot` or `off`.
     Fence(String),
     Unfence,
     Start,
@@ -110,10 +110,10 @@ enum ReasonStyle {
     Tierce,
 }
 
-fn resource_changes(plan: &Plan<'_>, wording: ReasonStyle) -> Vec<PlannedChange> {
+fn resource_changes(plan: &Plan<'_>, reason_style: ReasonStyle) -> Vec<PlannedChange> {
     let mut rows = Vec::new();
     for rsc in &plan.transition.placement.assignment_order {
-        collect_rows(&plan.transition, *rsc, wording, &mut rows);
+        collect_rows(&plan.transition, *rsc, reason_style, &mut rows);
     }
     rows
 }
@@ -156,24 +156,24 @@ pub(crate) fn render(plan: &Plan<'_>) -> String {
 fn collect_rows(
     transition: &Transition<'_>,
     rsc: RscIx,
-    wording: ReasonStyle,
+    reason_style: ReasonStyle,
     rows: &mut Vec<SummaryRow>,
 ) {
     let r = &transition.rscs[rsc];
     if r.kind == ResourceKind::Primitive {
-        rows.extend(summarize_primitive(transition, rsc, wording));
+        rows.extend(summarize_primitive(transition, rsc, reason_style));
         return;
     }
     for replica in &r.replicas {
         let parts =
             [replica.ip, Some(replica.container), replica.connection, replica.inner_instance];
         for part in parts.into_iter().flatten() {
-            collect_rows(transition, part, wording, rows);
+            collect_rows(transition, part, reason_style, rows);
         }
     }
     if r.kind != ResourceKind::Bundle {
         for child in &r.children {
-            collect_rows(transition, *child, wording, rows);
+            collect_rows(transition, *child, reason_style, rows);
         }
     }
 }
@@ -185,7 +185,7 @@ fn find_required_action(transition: &Transition<'_>, rsc: RscIx, task: Task) -> 
 fn summarize_primitive(
     transition: &Transition<'_>,
     rsc: RscIx,
-    wording: ReasonStyle,
+    reason_style: ReasonStyle,
 ) -> Option<SummaryRow> {
     let (role, next_role) = (transition.rscs[rsc].role, transition.placement[rsc].next_role);
     if !transition.status[rsc].managed && next_role == role {
@@ -194,7 +194,7 @@ fn summarize_primitive(
     let summarizer = ResourceSummarizer {
         transition,
         rsc,
-        wording,
+        reason_style,
         role,
         next_role,
         node: transition.placement_view().current_node(rsc),
@@ -207,7 +207,7 @@ fn summarize_primitive(
 struct ResourceSummarizer<'t, 'a> {
     transition: &'t Transition<'a>,
     rsc: RscIx,
-    wording: ReasonStyle,
+    reason_style: ReasonStyle,
     role: Role,
     next_role: Role,
     node: Option<NodeIx>,
@@ -310,7 +310,7 @@ impl ResourceSummarizer<'_, '_> {
         };
         let reason = if failed {
             String::new()
-        } else if let Some(cause) = transition.redefinitions[self.rsc].restart_reason {
+        } else if let Some(cause) = transition.restart_or_reload[self.rsc].restart_reason {
             if cause.is_empty() { String::new() } else { self.format_cause(cause) }
         } else {
             self.format_reason(start)
@@ -373,7 +373,7 @@ impl ResourceSummarizer<'_, '_> {
     }
 
     fn format_cause(&self, cause: &str) -> String {
-        let name_ticket = self.wording == ReasonStyle::Tierce && cause == NO_NODE_REASON;
+        let name_ticket = self.reason_style == ReasonStyle::Tierce && cause == NO_NODE_REASON;
         match name_ticket.then(|| self.transition.find_ticket_ban(self.rsc)).flatten() {
             Some(ticket) => format!("due to {ticket}"),
             None => format!("due to {cause}"),

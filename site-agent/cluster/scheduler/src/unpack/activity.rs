@@ -51,8 +51,8 @@ impl<'a> UnpackedCluster<'a> {
             && !self.nodes[node].is_remote()
             && !self.status.can_fence(self, node)
         {
-            // Neither another stop nor fencing can recover the resource. On a node that was already
-            // unclean, no further recovery applies.
+            // Neither another stop nor fencing can recover the resource, so block it. `on-fail` is
+            // ignored on a node that was already unclean, as in the branch below.
             let r = &mut self.status[rsc];
             (r.managed, r.blocked) = (false, true);
             on_fail = if was_unclean { OnFail::Ignore } else { on_fail.max(OnFail::Block) };
@@ -64,7 +64,7 @@ impl<'a> UnpackedCluster<'a> {
             OnFail::Ignore => {}
             OnFail::Demote => {
                 self.status[rsc].failed = true;
-                self.rscs[rsc].demote_only = true;
+                self.rscs[rsc].recover_by_demotion = true;
             }
             OnFail::Fence => self.mark_for_fencing(node, &format!("{name} failed there")),
             OnFail::Standby => {
@@ -115,8 +115,8 @@ impl<'a> UnpackedCluster<'a> {
         }
     }
 
-    /// Marks the connection as failed, and its remote node for fencing unless that is disabled or
-    /// already done.
+    /// Marks the connection as failed. Also marks its remote node for fencing, unless fencing is
+    /// disabled or the node is already fenced, in maintenance or a guest.
     fn handle_connection_failure(&mut self, rsc: RscIx) {
         self.status[rsc].failed = true;
         if self.rscs[rsc].has_reconnect_interval {

@@ -1,8 +1,9 @@
 //! The state of remote and guest nodes. A remote node is online while its connection runs. A guest
 //! also needs its container.
 //!
-//! Histories are therefore unpacked in dependency order. Those of members show which connections
-//! are up, which allows unpacking those of the connected nodes, and so on for nested nodes.
+//! Node histories are therefore unpacked in dependency order. The histories of cluster nodes show
+//! which connections are up. The histories of the connected nodes are unpacked next, and so on for
+//! nested nodes.
 
 use tierce_cib::xml::Element;
 
@@ -35,7 +36,8 @@ impl<'a> UnpackedCluster<'a> {
             self.unpack_node_history(node, xml)?;
         }
         if self.is_fencing_enabled() {
-            // Unreachable nodes may still be running resources.
+            // With fencing, unreachable nodes are assumed to still run their resources, so their
+            // histories count too.
             for (node, xml) in remaining {
                 if self.nodes[node].is_remote() {
                     self.inherit_connection_maintenance(node);
@@ -140,8 +142,9 @@ impl<'a> UnpackedCluster<'a> {
         n.requires_remote_reset = reset.unwrap_or(n.requires_remote_reset);
     }
 
-    /// Restarts each container with an inner failure. If a guest's container is not recorded as
-    /// active on the node of the failure, it is stopped there in case it was left behind.
+    /// Marks each container for a restart if a resource in it has failed. If a container outside a
+    /// bundle is not recorded as active on the node of the failure, it is instead stopped there, in
+    /// case it was left behind.
     fn mark_containers_for_recovery(&mut self) {
         for (container, node) in std::mem::take(&mut self.containers_to_stop) {
             let guest = self.replica_of(container).is_none();
@@ -167,7 +170,8 @@ impl<'a> UnpackedCluster<'a> {
         self.stray_containers.push(StrayContainer { container, node, can_stop });
     }
 
-    /// The restart is deferred until all histories are unpacked and the container's node is known.
+    /// Only queues the request. `mark_containers_for_recovery` handles it once all histories are
+    /// unpacked and the container's node is known.
     pub(super) fn request_container_restart(&mut self, rsc: RscIx, node: NodeIx) {
         self.status[rsc].failed = true;
         if let Some(container) = self.rscs[rsc].container {

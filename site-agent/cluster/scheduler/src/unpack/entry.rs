@@ -14,7 +14,7 @@ pub(crate) struct HistoryEntry<'a> {
     /// Distinguishes operations that share `Task::Other`.
     pub name: &'a str,
     pub task: Task,
-    pub interval: u64,
+    pub interval_ms: u64,
     pub call_id: i64,
     pub rc: i64,
     pub op_status: i64,
@@ -39,7 +39,7 @@ impl<'a> HistoryEntry<'a> {
             xml,
             name,
             task: Task::from_operation_name(name),
-            interval: number("interval").unwrap_or(0).max(0) as u64,
+            interval_ms: number("interval").unwrap_or(0).max(0) as u64,
             call_id: number("call-id").unwrap_or(0),
             rc: number("rc-code").unwrap_or(193),
             op_status: number("op-status").unwrap_or(-1),
@@ -50,7 +50,7 @@ impl<'a> HistoryEntry<'a> {
     }
 
     pub(crate) fn is_probe(&self) -> bool {
-        self.task == Task::Monitor && self.interval == 0
+        self.task == Task::Monitor && self.interval_ms == 0
     }
 
     /// Returns true if a probe found the agent not installed, or its parameters invalid, on this
@@ -95,13 +95,13 @@ impl<'a> HistoryEntry<'a> {
     }
 }
 
-/// Returns the index at which the resource's current run begins, or `None` if it has stopped since.
-/// If no start is recorded, a role change or a successful monitor implies one.
+/// Returns the index of the entry that last started the resource, or `None` if it has stopped
+/// since. If no start is recorded, a role change or a successful monitor counts as one.
 pub(crate) fn current_run_start(entries: &[HistoryEntry<'_>]) -> Option<usize> {
     let (mut start, mut stop, mut implied) = (None, None, None);
     for (i, e) in entries.iter().enumerate() {
         match e.task {
-            // A stop that did not complete does not end the run.
+            // Only a stop whose `op-status` is 0 (done) counts.
             Task::Stop if e.op_status == 0 => stop = Some(i),
             Task::Start | Task::MigrateFrom => start = Some(i),
             Task::Monitor if start <= stop && implied <= stop && (e.rc == 0 || e.rc == 8) => {

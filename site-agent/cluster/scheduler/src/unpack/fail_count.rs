@@ -1,9 +1,9 @@
 //! Fail counts and migration threshold.
 //!
-//! The executor's failures are counted in transient attributes, `fail-count-RSC#OP_INTERVAL`, with
-//! the time of the last one beside it. An instance of an anonymous clone shares the count of its
-//! name. Before Pacemaker 1.1.17 there was one count for all operations, `fail-count-RSC`; like
-//! Pacemaker 3 we do not read it.
+//! Failed operations are counted in the transient node attribute `fail-count-RSC#OP_INTERVAL`, and
+//! `last-failure-RSC#OP_INTERVAL` holds the time of the latest. All instances of an anonymous clone
+//! share their counts. Before version 1.1.17, Pacemaker kept one count for all operations,
+//! `fail-count-RSC`. Like Pacemaker 3, Tierce ignores that attribute.
 
 use tierce_cib::values::{self, INFINITY, add_scores};
 
@@ -22,7 +22,8 @@ pub(crate) fn strip_instance_number(name: &str) -> &str {
     }
 }
 
-/// Splits `PREFIXRSC#OP_INTERVAL` into the resource and the operation.
+/// Splits an attribute name such as `fail-count-db#monitor_10000` into the resource and the
+/// operation. Returns `None` if it lacks `prefix` or the `#`.
 fn parse_failure_attribute<'a>(name: &'a str, prefix: &str) -> Option<(&'a str, &'a str)> {
     name.strip_prefix(prefix)?.split_once('#')
 }
@@ -92,8 +93,8 @@ impl<'a> Facts<'a> {
                 if self.now.epoch_seconds() > last + r.failure_timeout {
                     count = 0;
                 } else {
-                    // Schedule the recheck here too: a later stop may have replaced the failed
-                    // start in the history.
+                    // Plan again when the count expires. The failed history entry normally requests
+                    // that, but a later stop may have overwritten the entry.
                     self.request_recheck(last + r.failure_timeout + 1);
                 }
             }

@@ -78,7 +78,7 @@ impl<'a> UnpackedCluster<'a> {
             let blocks = entries.iter().any(|e| {
                 let failed = e.op_status > 1
                     || e.target_rc.is_some_and(|t| t >= 0 && t != e.rc && e.op_status >= 0);
-                failed && self.has_explicit_on_fail_block(rsc, e.name, e.interval)
+                failed && self.has_explicit_on_fail_block(rsc, e.name, e.interval_ms)
             });
             if blocks {
                 self.blocking_failures.push((rsc, node));
@@ -105,8 +105,8 @@ impl<'a> UnpackedCluster<'a> {
         r.pending_label = r.pending_label.or(in_flight);
         r.start_pending |= start_pending;
         if id != r.id {
-            // Only an active instance keeps a numbered id. A stopped one could be mistaken for
-            // another instance.
+            // Keep an id with an instance number, such as `db:1`, only while the instance is
+            // active. A stopped instance that reused the id could be mistaken for another instance.
             r.history_name = (r.role.is_active() || !id.contains(':')).then_some(id);
         } else if r.role.is_active() {
             r.history_name = None;
@@ -143,7 +143,7 @@ impl<'a> UnpackedCluster<'a> {
         }
         let Some(top) = self.clone_by_member_id.get(base).copied() else { return Ok(None) };
         let clone = if self.rscs[top].kind == ResourceKind::Clone { Some(top) } else { None };
-        let Some(clone) = clone.filter(|c| !self.rscs[*c].unique) else { return Ok(None) };
+        let Some(clone) = clone.filter(|c| !self.rscs[*c].globally_unique) else { return Ok(None) };
         self.select_anonymous_instance(node, clone, base).map(Some)
     }
 
@@ -226,8 +226,8 @@ impl<'a> UnpackedCluster<'a> {
         if stop {
             self.ban_everywhere(rsc, "__orphan_do_not_run__");
         }
-        // Needed before its history is read: if the stop of a connection failed, the remote node is
-        // fenced, not the member that held the connection.
+        // Link a removed connection to its remote node before its history is read. A failed stop of
+        // the connection then fences the remote node, not the cluster node that ran the connection.
         let remote_node = self.node_by_name.get(id).copied().filter(|n| self.nodes[*n].removed);
         if xml.attr("container").is_none() {
             self.rscs[rsc].remote_node = remote_node;
@@ -260,11 +260,11 @@ impl<'a> UnpackedCluster<'a> {
             && failed
         {
             outcome = OperationOutcome::Ignored;
-            if entry.interval > 0 && self.status[node].online {
+            if entry.interval_ms > 0 && self.status[node].online {
                 self.expired_monitor_failures.push(ExpiredMonitorFailure {
                     rsc,
                     node,
-                    interval_ms: entry.interval,
+                    interval_ms: entry.interval_ms,
                     call_id: entry.call_id,
                 });
             }
@@ -298,8 +298,8 @@ impl<'a> UnpackedCluster<'a> {
         }
     }
 
-    /// Also maps degraded exit codes to their healthy equivalents, and sets the role for codes 7, 8
-    /// and 9.
+    /// Also maps the degraded exit codes 190 and 191 to their healthy equivalents, and may set the
+    /// role for the codes 7 (not running), 8 (promoted) and 9 (failed while promoted).
     fn evaluate_outcome(&mut self, rsc: RscIx, entry: &mut HistoryEntry<'a>) -> OperationOutcome {
         let probe = entry.is_probe();
         match entry.op_status {
@@ -348,7 +348,7 @@ impl<'a> UnpackedCluster<'a> {
                 }
             }
             6 => OperationOutcome::FailedFatal,
-            3 if entry.interval > 0 => OperationOutcome::Failed,
+            3 if entry.interval_ms > 0 => OperationOutcome::Failed,
             2..=5 => OperationOutcome::FailedHard,
             _ => OperationOutcome::Failed,
         }
@@ -367,7 +367,7 @@ impl<'a> UnpackedCluster<'a> {
             return false;
         }
         let Some(recorded_digest) = entry.xml.attr("op-digest") else { return false };
-        let params = self.digest_parameters(rsc, node, entry.name, entry.interval, None);
+        let params = self.digest_parameters(rsc, node, entry.name, entry.interval_ms, None);
         if params.get("addr").is_some_and(|a| a == "#uname") {
             // The container's host is not known yet, so the digest cannot be computed.
             return false;
@@ -375,8 +375,9 @@ impl<'a> UnpackedCluster<'a> {
         crate::params::digest(&params) != recorded_digest
     }
 
-    /// Returns true if the entry is older than `failure-timeout`. Also schedules clearing the fail
-    /// count, or a recheck at the expiry.
+    /// Returns true if the entry is older than `failure-timeout` and no newer or blocking failure
+    /// keeps it alive. Also schedules the clearing of an expired fail count, or a new plan for the
+    /// time of expiry.
     fn check_failure_expiry(
         &mut self,
         rsc: RscIx,
@@ -389,7 +390,7 @@ impl<'a> UnpackedCluster<'a> {
             self.rscs[rsc].remote_node.filter(|_| self.rscs[rsc].has_reconnect_interval);
         let not_fenced =
             remote_node.is_some_and(|n| !self.nodes[n].was_fenced && self.is_fencing_enabled());
-        if timeout <= 0 || not_fenced && entry.interval > 0 {
+        if timeout <= 0 || not_fenced && entry.interval_ms > 0 {
             // A connection's monitor failure must not expire before the remote node is fenced,
             // because resources may still run there.
             return false;
@@ -403,7 +404,7 @@ impl<'a> UnpackedCluster<'a> {
         if expired && raw > 0 {
             if counted == 0 {
                 let reason =
-                    if entry.is_probe() || entry.interval > 0 || self.has_no_remote_node(rsc) {
+                    if entry.is_probe() || entry.interval_ms > 0 || self.has_no_remote_node(rsc) {
                         "it expired"
                     } else {
                         "reconnect interval is set"
@@ -436,9 +437,10 @@ impl<'a> UnpackedCluster<'a> {
                 r.role = if promotable { Role::Unpromoted } else { Role::Started };
             }
             Task::Promote => r.role = Role::Promoted,
-            // This entry replaced that of the start or promotion, whose role still holds: a ticket
-            // release must wait for this operation. Pacemaker's pending entries have no call id and
-            // keep Pacemaker's interpretation.
+            // Tierce's pending stop or demotion overwrites the history entry of the start or
+            // promotion. The old role must still count, so that a ticket release waits for the
+            // operation. Pending entries written by Pacemaker have no call id and leave the role
+            // unchanged.
             Task::Stop if entry.call_id >= 0 => {
                 r.role = if promotable { Role::Unpromoted } else { Role::Started };
             }
@@ -454,7 +456,7 @@ impl<'a> UnpackedCluster<'a> {
             }
             _ => {}
         }
-        r.pending_label = Some(match (entry.task, entry.interval) {
+        r.pending_label = Some(match (entry.task, entry.interval_ms) {
             (Task::Start, _) => "Starting",
             (Task::Stop, _) => "Stopping",
             (Task::Promote, _) => "Promoting",
@@ -490,7 +492,8 @@ impl<'a> UnpackedCluster<'a> {
             match entry.task {
                 Task::Monitor => {
                     if let Some(last) = &replay.last_failure {
-                        clears_failure = last.task == entry.task && last.interval == entry.interval;
+                        clears_failure =
+                            last.task == entry.task && last.interval_ms == entry.interval_ms;
                     }
                     if !self.rscs[rsc].role.is_active() {
                         self.set_active_role(rsc);
@@ -552,7 +555,7 @@ impl<'a> UnpackedCluster<'a> {
         replay: &mut ReplayState<'a>,
     ) {
         self.rscs[rsc].pending_label = None;
-        let mut on_fail = self.op_options(rsc, entry.name, entry.interval).on_fail;
+        let mut on_fail = self.op_options(rsc, entry.name, entry.interval_ms).on_fail;
         if on_fail == OnFail::ResetRemote && !self.status[rsc].managed {
             // An unmanaged connection is never re-established, so there is no reason to fence.
             on_fail = OnFail::Stop;
@@ -614,7 +617,8 @@ impl<'a> UnpackedCluster<'a> {
         } else if !self.rscs[rsc].role.is_active() {
             self.set_active_role(rsc);
         }
-        // A connection must not start on any node during its `reconnect_interval`.
+        // `on-fail=stop` keeps the resource stopped on all nodes. So does the failure of a
+        // connection until its `reconnect_interval` has passed.
         if on_fail == OnFail::Stop
             || on_fail == OnFail::ResetRemote && self.rscs[rsc].has_reconnect_interval
         {
@@ -641,12 +645,12 @@ impl<'a> UnpackedCluster<'a> {
             return;
         }
         let Some(from) = current_run_start(entries) else { return };
-        for e in entries[from..].iter().filter(|e| e.interval > 0 && e.op_status != -1) {
+        for e in entries[from..].iter().filter(|e| e.interval_ms > 0 && e.op_status != -1) {
             self.active_recurring_ops.push(ActiveRecurringOp {
                 rsc,
                 node,
                 task: e.task,
-                interval_ms: e.interval,
+                interval_ms: e.interval_ms,
             });
         }
     }
@@ -656,9 +660,9 @@ impl<'a> UnpackedCluster<'a> {
     fn record_shutdown_lock(&mut self, rsc: RscIx, node: NodeIx, since: i64) {
         let limit = self.options.shutdown_lock_limit;
         if limit > 0 && self.now.epoch_seconds() > since + limit {
-            self.expired_locks.push((rsc, node));
+            self.expired_shutdown_locks.push((rsc, node));
         } else {
-            self.rscs[rsc].recorded_lock = Some((node, since));
+            self.rscs[rsc].recorded_shutdown_lock = Some((node, since));
         }
     }
 }

@@ -32,7 +32,9 @@ impl<'a> UnpackedCluster<'a> {
         entries
     }
 
-    /// Set `same_node` if `reference` was recorded on `node`, so that call ids are comparable.
+    /// True if `node` has an entry that is newer than `reference` and determines the resource's
+    /// state. Set `same_node` if `reference` was recorded on `node`, so that call ids are
+    /// comparable.
     fn has_newer_state(
         &self,
         rsc: RscIx,
@@ -53,7 +55,7 @@ impl<'a> UnpackedCluster<'a> {
                 Task::Start | Task::Stop | Task::MigrateTo | Task::MigrateFrom => {
                     e.task != reference.task || same_node
                 }
-                Task::Monitor => !same_node && e.interval == 0,
+                Task::Monitor => !same_node && e.interval_ms == 0,
                 _ => false,
             };
             newer && determines_state
@@ -85,7 +87,7 @@ impl<'a> UnpackedCluster<'a> {
                 && e.xml.attr("migrate_source").is_none_or(|s| s == self.nodes[source].name)
         });
         let source_newer = self.has_newer_state(rsc, node, entry, true);
-        let target_newer = self.stopped_or_started_since(rsc, target, entry);
+        let target_newer = self.started_stopped_or_probed_since(rsc, target, entry);
         if source_newer && target_newer {
             return;
         }
@@ -127,11 +129,17 @@ impl<'a> UnpackedCluster<'a> {
         }
     }
 
-    /// A probe counts too, because it also establishes the resource's state.
-    fn stopped_or_started_since(&self, rsc: RscIx, node: NodeIx, entry: &HistoryEntry<'a>) -> bool {
+    /// A start, stop or probe after `entry` establishes the resource's state on `node`, which makes
+    /// the migration irrelevant there.
+    fn started_stopped_or_probed_since(
+        &self,
+        rsc: RscIx,
+        node: NodeIx,
+        entry: &HistoryEntry<'a>,
+    ) -> bool {
         self.history_entries_on(rsc, node).iter().any(|e| {
             let determines_state = matches!(e.task, Task::Start | Task::Stop)
-                || (e.task == Task::Monitor && e.interval == 0);
+                || (e.task == Task::Monitor && e.interval_ms == 0);
             determines_state && e.is_newer_than(entry)
         })
     }
@@ -147,7 +155,7 @@ impl<'a> UnpackedCluster<'a> {
             && self.status[node].unclean
             && self.status[target].online
             && !self.history_entries_on(rsc, target).is_empty()
-            && !self.stopped_or_started_since(rsc, target, entry)
+            && !self.started_stopped_or_probed_since(rsc, target, entry)
         {
             // The unclean source may already have started the resource on the target.
             self.rscs[rsc].dangling_migrations.push(target);
@@ -163,7 +171,7 @@ impl<'a> UnpackedCluster<'a> {
         self.rscs[rsc].role = Role::Started;
         let (_, target) = self.migration_source_and_target(entry);
         let Some(target) = target else { return };
-        let target_newer = self.stopped_or_started_since(rsc, target, entry);
+        let target_newer = self.started_stopped_or_probed_since(rsc, target, entry);
         if !target_newer {
             if self.status[target].online && !self.history_entries_on(rsc, target).is_empty() {
                 self.mark_active_on(rsc, target);
@@ -184,7 +192,7 @@ impl<'a> UnpackedCluster<'a> {
         self.rscs[rsc].role = Role::Started;
         let (source, _) = self.migration_source_and_target(entry);
         let Some(source) = source else { return };
-        if self.status[source].online && !self.stopped_or_started_since(rsc, source, entry) {
+        if self.status[source].online && !self.started_stopped_or_probed_since(rsc, source, entry) {
             self.mark_active_on(rsc, source);
         }
     }

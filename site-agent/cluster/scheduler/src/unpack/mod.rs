@@ -97,7 +97,7 @@ pub(crate) fn unpack(doc: &Document, now: Moment) -> Result<UnpackedCluster<'_>,
         rsc_defaults: configuration.and_then(|c| c.child("rsc_defaults")),
         op_defaults: configuration.and_then(|c| c.child("op_defaults")),
         unfencing_enabled: false,
-        expired_locks: Vec::new(),
+        expired_shutdown_locks: Vec::new(),
         active_recurring_ops: Vec::new(),
         fail_count_resets: Vec::new(),
         failed_ops: Vec::new(),
@@ -105,7 +105,7 @@ pub(crate) fn unpack(doc: &Document, now: Moment) -> Result<UnpackedCluster<'_>,
         expired_monitor_failures: Vec::new(),
         history_scores: Vec::new(),
         stray_containers: Vec::new(),
-        dc: None,
+        coordinator: None,
     };
     let mut cluster =
         UnpackedCluster { facts, status: Status::default(), containers_to_stop: Vec::new() };
@@ -127,7 +127,8 @@ impl<'a> UnpackedCluster<'a> {
         }
     }
 
-    /// Hands the result to the later stages, which can only read it.
+    /// Hands the result to the later stages. The facts become immutable, and only `feedback` can
+    /// still change the status.
     pub(crate) fn into_sealed_parts(self) -> (FrozenFacts<'a>, Sealed<Status>) {
         (self.facts.freeze(), Sealed::new(self.status))
     }

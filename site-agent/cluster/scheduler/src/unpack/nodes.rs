@@ -1,5 +1,5 @@
-//! Nodes: members from the `nodes` section, remote and guest nodes from the resources that reach
-//! them.
+//! Unpacks the nodes. Cluster nodes come from the `nodes` section, and remote and guest nodes from
+//! their connection resources.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -162,7 +162,7 @@ impl<'a> UnpackedCluster<'a> {
         let ix = self.nodes.push(node);
         self.status.nodes.push(NodeStatus { unclean, ..NodeStatus::default() });
         if self.nodes[ix].is_dc {
-            self.dc = Some(ix);
+            self.coordinator = Some(ix);
         }
         self.node_by_name.insert(name, ix);
         self.node_by_id.insert(id, ix);

@@ -14,8 +14,7 @@ use crate::model::{OnFail, OpConfig, Role};
 #[derive(Debug, Clone)]
 pub(crate) struct OpOptions<'a> {
     pub on_fail: OnFail,
-    /// Milliseconds.
-    pub timeout: u64,
+    pub timeout_ms: u64,
     /// The operation or its defaults set a timeout.
     pub has_timeout: bool,
     /// The `op` element, if the operation is configured.
@@ -30,10 +29,9 @@ impl<'a> Facts<'a> {
         interval: u64,
         include_disabled: bool,
     ) -> Option<&OpConfig<'a>> {
-        self.rscs[rsc]
-            .ops
-            .iter()
-            .find(|o| o.name == name && o.interval == interval && (include_disabled || o.enabled))
+        self.rscs[rsc].ops.iter().find(|o| {
+            o.name == name && o.interval_ms == interval && (include_disabled || o.enabled)
+        })
     }
 
     /// The timeout defaults to 20 s. A probe without its own `op` falls back to the timeout of the
@@ -45,8 +43,8 @@ impl<'a> Facts<'a> {
         let xml = config.map(|c| c.xml).or_else(|| {
             let ops = &self.rscs[rsc].ops;
             let monitors =
-                ops.iter().filter(|o| o.task == Task::Monitor && o.enabled && o.interval > 0);
-            if probe { monitors.min_by_key(|o| o.interval).map(|o| o.xml) } else { None }
+                ops.iter().filter(|o| o.task == Task::Monitor && o.enabled && o.interval_ms > 0);
+            if probe { monitors.min_by_key(|o| o.interval_ms).map(|o| o.xml) } else { None }
         });
         let meta = self.op_meta(rsc, name, interval, if probe { None } else { xml });
         let mut timeout = meta.get("timeout").and_then(values::parse_duration_ms).unwrap_or(20_000);
@@ -64,7 +62,7 @@ impl<'a> Facts<'a> {
             self.resolve_on_fail(rsc, task, interval, probe_meta.as_ref().unwrap_or(&meta));
         OpOptions {
             on_fail,
-            timeout,
+            timeout_ms: timeout,
             has_timeout: meta.get("timeout").is_some(),
             xml: config.map(|c| c.xml),
         }
@@ -154,7 +152,7 @@ impl<'a> Facts<'a> {
             .filter(|o| {
                 o.task == Task::Monitor
                     && o.enabled
-                    && o.interval > 0
+                    && o.interval_ms > 0
                     && o.role == Some(Role::Promoted)
             })
             .find_map(|o| super::resources::op_attribute(self, o.xml, "on-fail"))

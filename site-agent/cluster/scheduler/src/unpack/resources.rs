@@ -143,14 +143,14 @@ impl<'a> UnpackedCluster<'a> {
         let is_system_service = |e: Element<'a>| {
             matches!(e.attr("class"), Some("lsb" | "systemd" | "service" | "upstart"))
         };
-        if self.rscs[clone].unique
+        if self.rscs[clone].globally_unique
             && (is_system_service(inner)
                 || inner.children_named("primitive").any(is_system_service))
         {
             // Agents of these classes cannot distinguish instances, so the clone must be anonymous.
             let nodes = self.nodes.len() as u32;
             let r = &mut self.rscs[clone];
-            r.unique = false;
+            r.globally_unique = false;
             r.clone_node_max = 1;
             r.clone_max = r.clone_max.min(nodes);
         }
@@ -224,8 +224,8 @@ impl<'a> UnpackedCluster<'a> {
             meta.merge_sets(parent.xml.children_named("meta_attributes"), &self.ids, &context);
             ancestor = parent.parent;
         }
-        // A default can be specific to this agent, so it overrides the defaults inherited from the
-        // parent.
+        // `rsc_defaults` is evaluated again for this resource before the parent's values are
+        // inherited, because a rule in it may apply only to this agent.
         if let Some(defaults) = self.rsc_defaults {
             meta.merge_sets(defaults.children_named("meta_attributes"), &self.ids, &context);
         }
@@ -291,8 +291,8 @@ impl<'a> UnpackedCluster<'a> {
                 known.count().max(1) as u32
             });
             rsc.clone_min = number("clone-min", "clone-min").unwrap_or(0);
-            rsc.unique = flag("globally-unique", rsc.clone_node_max > 1);
-            if !rsc.unique {
+            rsc.globally_unique = flag("globally-unique", rsc.clone_node_max > 1);
+            if !rsc.globally_unique {
                 rsc.clone_node_max = rsc.clone_node_max.min(1);
             }
             rsc.notify = flag("notify", false);
@@ -355,7 +355,7 @@ impl<'a> UnpackedCluster<'a> {
                     xml: op,
                     name,
                     task: Task::from_operation_name(name),
-                    interval,
+                    interval_ms: interval,
                     role,
                     enabled,
                 });
@@ -391,7 +391,7 @@ impl<'a> UnpackedCluster<'a> {
                         (true, (ms / 1000).cast_signed());
                 }
                 self.nodes[node].connection = Some(ix);
-                // Startup fencing applies to unseen remote nodes as it does to members.
+                // Startup fencing applies to unseen remote nodes as it does to cluster nodes.
                 self.status[node].unclean |=
                     remote && self.options.fencing_enabled && self.options.startup_fencing;
             }
@@ -434,14 +434,14 @@ impl<'a> Resource<'a> {
             ops: Vec::new(),
             maintenance: false,
             failure_ignored: false,
-            demote_only: false,
+            recover_by_demotion: false,
             stop_failed: false,
             start_pending: false,
             pending_label: None,
             has_inner_failure: false,
             stop_unexpected: false,
             critical: true,
-            unique: false,
+            globally_unique: false,
             notify: false,
             ordered: false,
             interleave: false,
@@ -465,7 +465,7 @@ impl<'a> Resource<'a> {
             remote_node: None,
             replicas: Vec::new(),
             inner_clone: None,
-            recorded_lock: None,
+            recorded_shutdown_lock: None,
             role: Role::Stopped,
             requested_role: Role::Unknown,
             target_role: Role::Unknown,

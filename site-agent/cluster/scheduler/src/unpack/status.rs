@@ -1,8 +1,8 @@
 //! Unpacks the status section: tickets, node states, then operation histories.
 //!
 //! With fencing, a node in an unknown state is *unclean*: its resources count as active until it is
-//! fenced. Without fencing, an absent node is offline. The histories of members come first, because
-//! they show which remote connections are up.
+//! fenced. Without fencing, an absent node is offline. The histories of cluster nodes are read
+//! before those of remote nodes, because they show which connections are up.
 
 use std::borrow::Cow;
 
@@ -102,7 +102,7 @@ impl<'a> UnpackedCluster<'a> {
         }
     }
 
-    /// Decides whether a member is online, pending, offline or unclean.
+    /// Decides whether a cluster node is online, pending, offline or unclean.
     fn evaluate_member_state(&mut self, node: NodeIx, xml: Element<'a>) {
         let is_set = |value: Option<&str>, keyword: &str| {
             value.is_some_and(|w| {

@@ -96,14 +96,14 @@ fn nonce_from_counter(counter: u64) -> Nonce {
 
 /// Encrypts and authenticates outgoing datagrams, and owns the nonce counter.
 #[derive(Debug)]
-pub(crate) struct Sealer {
+pub(crate) struct DatagramEncryptor {
     node: NodeId,
     pub(crate) incarnation: u64,
     nonce_counter: u64,
     keys: Vec<(KeyId, SenderKey)>,
 }
 
-impl Sealer {
+impl DatagramEncryptor {
     pub(crate) fn new(node: NodeId, incarnation: u64) -> Self {
         Self { node, incarnation, nonce_counter: 0, keys: Vec::new() }
     }
@@ -115,8 +115,9 @@ impl Sealer {
         self.keys = derived.collect();
     }
 
-    /// Seals the datagram that begins at `start`, which has room for a header. Returns false if the
-    /// key no longer exists.
+    /// Encrypts `buffer[start..]` in place and appends the authentication tag. The first
+    /// `HEADER_BYTES` of that range are overwritten with the header. Returns false if `key` is
+    /// unknown or encryption fails.
     pub(crate) fn seal(
         &mut self,
         key: KeyId,
@@ -147,12 +148,12 @@ impl Sealer {
 
 /// Authenticates and decrypts the datagrams of one incarnation of a peer.
 #[derive(Debug)]
-pub(crate) struct Opener {
+pub(crate) struct DatagramDecryptor {
     pub(crate) incarnation: u64,
     keys: Vec<(KeyId, SenderKey)>,
 }
 
-impl Opener {
+impl DatagramDecryptor {
     pub(crate) fn new(keys: &[SiteKey], node: NodeId, incarnation: u64) -> Self {
         let derived =
             keys.iter().filter_map(|key| Some((key.id, key.derive_sender_key(node, incarnation)?)));
@@ -179,7 +180,7 @@ mod tests {
 
     const RECIPIENT: Option<NodeId> = Some(NodeId(2));
 
-    fn seal_sample(sealer: &mut Sealer, key: &SiteKey) -> Vec<u8> {
+    fn seal_sample(sealer: &mut DatagramEncryptor, key: &SiteKey) -> Vec<u8> {
         let mut out = vec![0; HEADER_BYTES];
         out.extend(b"hello");
         assert!(sealer.seal(key.id(), Stream::Messages, RECIPIENT, &mut out, 0));
@@ -189,10 +190,10 @@ mod tests {
     #[test]
     fn flipped_bit_in_any_byte_fails_authentication() {
         let key = SiteKey::new(&[7; 32]).unwrap();
-        let mut sealer = Sealer::new(NodeId(1), 99);
+        let mut sealer = DatagramEncryptor::new(NodeId(1), 99);
         sealer.set_keys(std::slice::from_ref(&key));
         let datagram = seal_sample(&mut sealer, &key);
-        let opener = Opener::new(std::slice::from_ref(&key), NodeId(1), 99);
+        let opener = DatagramDecryptor::new(std::slice::from_ref(&key), NodeId(1), 99);
         let open = |mut bytes: Vec<u8>| {
             let header = Header::decode(&bytes).ok()?;
             opener.open(&header, &mut bytes).map(|plain| plain.to_vec())
@@ -209,13 +210,14 @@ mod tests {
     fn keys_differ_per_sender_and_nonces_per_datagram() {
         let [ours, other] = [7, 8].map(|n| SiteKey::new(&[n; 32]).unwrap());
         assert_ne!(ours.id(), other.id());
-        let mut sealer = Sealer::new(NodeId(1), 99);
+        let mut sealer = DatagramEncryptor::new(NodeId(1), 99);
         sealer.set_keys(&[ours.clone(), other.clone()]);
         let (first, second) = (seal_sample(&mut sealer, &ours), seal_sample(&mut sealer, &ours));
         assert_ne!(first[HEADER_BYTES..], second[HEADER_BYTES..]);
         let header = Header::decode(&first).unwrap();
         for (key, node, incarnation) in [(&other, 1, 99), (&ours, 2, 99), (&ours, 1, 98)] {
-            let opener = Opener::new(std::slice::from_ref(key), NodeId(node), incarnation);
+            let opener =
+                DatagramDecryptor::new(std::slice::from_ref(key), NodeId(node), incarnation);
             assert!(opener.open(&header, &mut first.clone()).is_none());
         }
         sealer.set_keys(&[other]);

@@ -18,9 +18,9 @@
 //! - `proved-first`: only the version is used from a datagram that is not authenticated.
 //! - `read-before-judged` (kept by the driver): the sockets are drained before time advances here.
 //!
-//! It has no I/O and no clock: see [`Links::step`], [`Links::poll_effect`] and
-//! [`Links::poll_deadline`]. Reading order: `wire` → `keys`, `replay` → `path`, `mtu` → `peer` →
-//! this file. `pack` stands alone.
+//! This module does no I/O and reads no clock: see [`Links::step`], [`Links::poll_effect`] and
+//! [`Links::poll_deadline`]. A good reading order is `wire`, `keys`, `replay`, `path`, `mtu`,
+//! `peer`, and then this file. `pack` can be read separately.
 
 mod fault;
 mod keys;
@@ -43,8 +43,8 @@ use crate::limits::{
 };
 pub use fault::LinkFault;
 use fault::RecentFaults;
+use keys::{DatagramDecryptor, DatagramEncryptor};
 pub use keys::{KeyId, SiteKey};
-use keys::{Opener, Sealer};
 use pack::Packer;
 use path::ReceivedPing;
 pub use path::{LinkTiming, PathHealth};
@@ -118,11 +118,11 @@ pub struct Transmit {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DropCounters {
-    /// Malformed, not authentic, or addressed to another node.
+    /// Datagrams that were malformed, not authentic, or addressed to another node.
     pub invalid: u64,
-    /// From a sender that has not yet proved its freshness.
+    /// Datagrams from a sender without a session, which could therefore be replays.
     pub unverified: u64,
-    /// Duplicated, or older than the replay window.
+    /// Datagrams that were duplicates, or older than the replay window.
     pub replayed: u64,
 }
 
@@ -137,10 +137,10 @@ pub struct PeerStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PathStatus {
     pub remote: SocketAddr,
-    pub condition: PathHealth,
+    pub health: PathHealth,
     /// Ring messages are currently sent on this path. Pings use all paths.
     pub in_use: bool,
-    /// Smoothed. `None` until the first measurement.
+    /// The smoothed round-trip time. `None` until the first measurement.
     pub round_trip: Option<Duration>,
     /// The largest UDP payload that probing has confirmed for this path.
     pub max_datagram_bytes: usize,
@@ -152,14 +152,15 @@ pub struct Links {
     local_id: NodeId,
     timing: LinkTiming,
     keys: Vec<SiteKey>,
-    sealer: Sealer,
+    sealer: DatagramEncryptor,
     peers: BTreeMap<NodeId, Peer>,
     packer: Packer,
     effects: VecDeque<Effect>,
     faults: RecentFaults,
     dropped: DropCounters,
     next_ping_at: Time,
-    /// Reset at every periodic ping; bounded by `MAX_UNVERIFIED_PINGS`.
+    /// The pings from senders without a session in the current ping interval. Those beyond
+    /// `MAX_UNVERIFIED_PINGS` are dropped.
     unverified_pings: u16,
     /// The newest key that all reachable peers have.
     active_key: KeyId,
@@ -174,7 +175,7 @@ impl Links {
             local_id: settings.local_id,
             timing: settings.timing,
             keys: Vec::new(),
-            sealer: Sealer::new(settings.local_id, incarnation),
+            sealer: DatagramEncryptor::new(settings.local_id, incarnation),
             peers: BTreeMap::new(),
             packer: Packer::default(),
             effects: VecDeque::new(),
@@ -200,7 +201,8 @@ impl Links {
             let peer = self.peers.entry(*node).or_insert_with(|| Peer::new(*node));
             peer.set_addresses(addresses);
             if let Some(session) = &mut peer.session {
-                session.opener = Opener::new(&self.keys, *node, session.opener.incarnation);
+                session.opener =
+                    DatagramDecryptor::new(&self.keys, *node, session.opener.incarnation);
             }
         }
         self.next_ping_at = now;
@@ -255,8 +257,6 @@ impl Links {
         self.active_key
     }
 
-    // ---- sending ----
-
     fn queue_message(&mut self, to: &Recipients, message: &[u8]) {
         let max_datagram = match to {
             Recipients::Many(_) => self.max_multicast_bytes,
@@ -300,8 +300,9 @@ impl Links {
         self.refresh_peers(now);
     }
 
-    /// Sends pings that are almost due together with the messages, so that neither side has to wake
-    /// up just for them. The token of an idle ring comes a little more often than pings.
+    /// Sends the periodic pings early, along with outgoing messages, if they are almost due. This
+    /// saves both sides a wake-up. It works in an idle ring too, whose token passes slightly more
+    /// often than pings are due.
     fn piggyback_pings(&mut self, now: Time) {
         if now + self.timing.ping_interval / 4 >= self.next_ping_at {
             self.send_periodic_pings(now);
@@ -319,20 +320,20 @@ impl Links {
         let mut faults = Vec::new();
         for peer in self.peers.values_mut() {
             for path in 0..peer.paths.len() {
-                let condition = peer.paths[path].health(now, &self.timing);
-                let up = condition == PathHealth::Up;
+                let health = peer.paths[path].health(now, &self.timing);
+                let up = health == PathHealth::Up;
                 peer.paths[path].immediate_replies = 0;
                 let mut params = PingParams { path, echo_override: None, min_bytes: 0, leaving };
                 // Ping a late path twice, so that a few consecutive losses do not bring it down.
-                for _ in 0..if condition == PathHealth::Late { 2 } else { 1 } {
+                for _ in 0..if health == PathHealth::Late { 2 } else { 1 } {
                     let sealer = (&mut self.sealer, &self.keys[..], self.active_key);
                     self.effects.extend(peer.build_ping(now, sealer, params));
                 }
                 let next = peer.paths[path].next_ping_seq();
-                let mtu::MtuPoll { probe_size, black_hole_size } = if up {
+                let mtu::MtuPollResult { probe_size, black_hole_size } = if up {
                     peer.paths[path].mtu.poll_probe(now, next)
                 } else {
-                    mtu::MtuPoll::default()
+                    mtu::MtuPollResult::default()
                 };
                 let (node, path) = (peer.id, path);
                 faults.extend(black_hole_size.map(|size| LinkFault::MtuBlackHole {
@@ -362,8 +363,6 @@ impl Links {
             self.refresh_peers(now);
         }
     }
-
-    // ---- receiving ----
 
     fn handle_datagram(&mut self, now: Time, path: usize, source: SocketAddr, bytes: &mut [u8]) {
         let header = match Header::decode(bytes) {
@@ -452,8 +451,8 @@ impl Links {
         let local_incarnation = self.sealer.incarnation;
         let Some(peer) = self.peers.get_mut(&header.from) else { return };
         let Some(path_state) = peer.paths.get(origin.path) else { return };
-        // If the path was not working in both directions, tell the peer at once that this has
-        // changed.
+        // If the path was not up before this ping, a reply is sent at once below, so that the peer
+        // learns of the recovery without waiting for the next periodic ping.
         let was_up = path_state.health(now, &self.timing) == PathHealth::Up;
         let number = ping.seq;
         let large = if large { number } else { 0 };
@@ -468,8 +467,8 @@ impl Links {
         if !known && path_state.is_echo_fresh(local_incarnation, &ping.echo) {
             peer.start_session(&self.keys, header);
         } else if !known {
-            // This is a new incarnation or a replay. Echo its ping, so that both sides can prove
-            // their freshness.
+            // The ping comes from a restarted peer, or is a replay. Reply with a ping that echoes
+            // it. Only a live peer can echo that reply in turn, which then starts the session.
             echo_override = Some(received);
             peer.unverified_pings = peer.unverified_pings.saturating_add(1);
             if peer.unverified_pings >= DUPLICATE_NODE_THRESHOLD
@@ -521,7 +520,7 @@ impl Links {
                 return Err(None);
             }
             Some(session) => session.opener.open(header, bytes),
-            None => Opener::for_datagram(site_key, header).open(header, bytes),
+            None => DatagramDecryptor::for_datagram(site_key, header).open(header, bytes),
         };
         let Some(plaintext) = plaintext else {
             return Err(Some(LinkFault::AuthenticationFailed { source, node }));
@@ -569,7 +568,7 @@ impl Links {
     }
 }
 
-fn message_seal_fn(sealer: &mut Sealer, key: KeyId) -> impl pack::SealFn {
+fn message_seal_fn(sealer: &mut DatagramEncryptor, key: KeyId) -> impl pack::SealFn {
     move |to: &Recipients, bytes: &mut Vec<u8>, start| {
         let to = match to {
             Recipients::One(node) => Some(*node),
@@ -590,7 +589,8 @@ struct PingOrigin {
 #[derive(Clone, Copy, Debug)]
 struct PingParams {
     path: usize,
-    /// The ping of an unverified incarnation. If `None`, the session's last ping is echoed.
+    /// A ping to echo from a sender that has no session yet. If `None`, the last ping of the
+    /// current session is echoed.
     echo_override: Option<ReceivedPing>,
     /// The ping is padded to this length, for MTU probing.
     min_bytes: usize,
@@ -601,7 +601,7 @@ impl Peer {
     fn build_ping(
         &mut self,
         now: Time,
-        (sealer, keys, newest): (&mut Sealer, &[SiteKey], KeyId),
+        (sealer, keys, newest): (&mut DatagramEncryptor, &[SiteKey], KeyId),
         params: PingParams,
     ) -> Option<Effect> {
         let path_state = &mut self.paths[params.path];
@@ -615,7 +615,8 @@ impl Peer {
             last_probe_seq: received.last_probe_seq,
         });
         let remote = path_state.remote;
-        // Until the peer's keys are known, try each key in turn.
+        // Use the active key if the peer has it, or else the key that the peer last used. If
+        // neither applies, try each local key in turn.
         let peer_key = self.last_used_key.filter(|key| keys.iter().any(|ours| ours.id() == *key));
         let next_key = || keys.get(number as usize % keys.len().max(1)).map(SiteKey::id);
         let key =
@@ -639,7 +640,7 @@ impl Peer {
     fn status(&self, now: Time, timing: &LinkTiming) -> PeerStatus {
         let path = |(n, path): (usize, &path::NetworkPath)| PathStatus {
             remote: path.remote,
-            condition: path.health(now, timing),
+            health: path.health(now, timing),
             in_use: self.active_paths.contains(&n),
             round_trip: path.rtt,
             max_datagram_bytes: path.mtu.current_size(),

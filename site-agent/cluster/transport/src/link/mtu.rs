@@ -25,10 +25,11 @@ struct MtuProbe {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct MtuPoll {
+pub(crate) struct MtuPollResult {
     /// The caller should send an extra ping that is padded to this many bytes.
     pub(crate) probe_size: Option<usize>,
-    /// A size that used to work, and has just been abandoned.
+    /// Set if datagrams of this size used to arrive but no longer do. The path has then fallen back
+    /// to `SAFE_DATAGRAM_BYTES`.
     pub(crate) black_hole_size: Option<usize>,
 }
 
@@ -62,7 +63,7 @@ impl MtuDiscovery {
 
     /// Call with each periodic ping of a path that is up. `next_seq` is the sequence number that a
     /// probe would get.
-    pub(crate) fn poll_probe(&mut self, now: Time, next_seq: u32) -> MtuPoll {
+    pub(crate) fn poll_probe(&mut self, now: Time, next_seq: u32) -> MtuPollResult {
         self.pings_since_ack = self.pings_since_ack.saturating_add(1);
         let mut black_hole_size = None;
         if let Some(probe) = self.probe.filter(|q| q.attempts >= MAX_MTU_PROBE_ATTEMPTS) {
@@ -83,7 +84,7 @@ impl MtuDiscovery {
             probe.attempts += 1;
             probe.size
         });
-        MtuPoll { probe_size: probe, black_hole_size }
+        MtuPollResult { probe_size: probe, black_hole_size }
     }
 
     /// Sending more than the safe size triggers a check of the current size at the next poll.
@@ -122,7 +123,7 @@ mod tests {
         let mut abandoned = Vec::new();
         for _ in 0..pings {
             *seq += 1;
-            let MtuPoll { probe_size, black_hole_size } = mtu.poll_probe(now, *seq);
+            let MtuPollResult { probe_size, black_hole_size } = mtu.poll_probe(now, *seq);
             abandoned.extend(black_hole_size);
             if probe_size.is_some_and(|probe_size| probe_size <= path_mtu) {
                 mtu.handle_probe_ack(*seq);

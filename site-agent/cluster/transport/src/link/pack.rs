@@ -28,7 +28,8 @@ impl<F: FnMut(&Recipients, &mut Vec<u8>, usize) -> bool> SealFn for F {}
 #[derive(Debug, Default)]
 pub(crate) struct Packer {
     batches: VecDeque<Batch>,
-    /// The offset of the datagram in the last batch that still has room.
+    /// The offset, within the last batch, of the datagram that is still being filled. `None` if all
+    /// datagrams are sealed.
     open_datagram_start: Option<usize>,
     last_message_id: u32,
 }
@@ -116,7 +117,7 @@ impl Packer {
         }
     }
 
-    /// A batch is withheld while it contains the open datagram.
+    /// Returns the oldest batch, unless it contains the datagram that is still being filled.
     pub(crate) fn pop_batch(&mut self) -> Option<Batch> {
         if self.open_datagram_start.is_some() && self.batches.len() == 1 {
             return None;
@@ -136,7 +137,8 @@ struct PartialMessage {
 pub(crate) struct Reassembler(VecDeque<PartialMessage>);
 
 impl Reassembler {
-    /// Adds a fragment, and returns the message if it is complete. Replays were filtered earlier.
+    /// Adds a fragment, and returns the message if it is now complete. The caller must filter out
+    /// duplicates, because completeness is detected by counting bytes.
     pub(crate) fn add_fragment(
         &mut self,
         id: u32,

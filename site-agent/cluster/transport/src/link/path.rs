@@ -15,8 +15,8 @@ use super::mtu::MtuDiscovery;
 use super::wire::{Echo, Ping};
 use crate::limits::PING_HISTORY_LEN;
 
-/// Derived from the ring's token timeout, so that the ring already knows which node is unreachable
-/// when it misses the token.
+/// The ping interval and the timeouts of a path. They are fractions of the ring's token timeout, so
+/// that a dead node is already reported as unreachable when the token times out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LinkTiming {
     pub ping_interval: Duration,
@@ -26,8 +26,8 @@ pub struct LinkTiming {
 }
 
 impl LinkTiming {
-    /// Six pings in a token timeout, of which two may be missing before another path is tried, and
-    /// four before the path is down.
+    /// Sends six pings per token timeout. A path is late after 2.5 ping intervals of silence, and
+    /// down after five.
     pub fn from_token_timeout(token_timeout: Duration) -> Self {
         Self {
             ping_interval: token_timeout / 6,
@@ -69,7 +69,8 @@ pub(crate) struct NetworkPath {
     pub(crate) last_received_ping: Option<ReceivedPing>,
     pub(crate) rtt: Option<Duration>,
     pub(crate) up_since: Option<Time>,
-    /// Reset at every periodic ping; bounded by `MAX_IMMEDIATE_REPLIES`.
+    /// The extra pings sent in direct reply during the current ping interval, at most
+    /// `MAX_IMMEDIATE_REPLIES`.
     pub(crate) immediate_replies: u8,
     pub(crate) mtu: MtuDiscovery,
 }
@@ -104,7 +105,8 @@ impl NetworkPath {
         self.last_ping_seq
     }
 
-    /// An echo of a recent ping of our current incarnation proves that its sender is not a replay.
+    /// True if `echo` refers to a recent ping of this node's current incarnation. That proves that
+    /// the ping carrying the echo is not an old replay.
     pub(crate) fn is_echo_fresh(&self, local_incarnation: u64, echo: &Echo) -> bool {
         let behind = self.last_ping_seq.checked_sub(echo.seq);
         let recent = behind.is_some_and(|n| (n as usize) < PING_HISTORY_LEN);
@@ -131,7 +133,7 @@ impl NetworkPath {
         let age = Duration::from_micros(ping.echo.age_us.into());
         self.last_acked_at = self.last_acked_at.max(Some(subtract_saturating(now, age)));
         self.mtu.handle_probe_ack(ping.echo.last_probe_seq);
-        // Take only one sample for each ping, although it may be echoed several times.
+        // Take only one RTT sample for each ping, although it may be echoed several times.
         if let Some(index) = self.sent_pings.iter().position(|(n, _)| *n == ping.echo.seq) {
             let (_, sent_at) = self.sent_pings[index];
             self.sent_pings.drain(..=index);

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use tierce_ring::Time;
 
-use super::keys::{KeyId, Opener, SiteKey};
+use super::keys::{DatagramDecryptor, KeyId, SiteKey};
 use super::pack::Reassembler;
 use super::path::{LinkTiming, NetworkPath, PathHealth, ReceivedPing};
 use super::replay::ReplayWindow;
@@ -23,7 +23,7 @@ pub enum Reachability {
 }
 
 impl Reachability {
-    /// The spelling in logs.
+    /// Returns the state's name as it appears in logs.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Unreachable => "down",
@@ -33,10 +33,11 @@ impl Reachability {
     }
 }
 
-/// The peer's incarnation whose messages are accepted, because it has proved not to be a replay.
+/// The state for receiving from one incarnation of a peer. A session starts when that incarnation
+/// echoes a recent ping, which proves that its datagrams are not replays.
 #[derive(Debug)]
 pub(crate) struct Session {
-    pub(crate) opener: Opener,
+    pub(crate) opener: DatagramDecryptor,
     pub(crate) replay_window: ReplayWindow,
     /// The highest datagram counter for each path. Pings at or below it are replays.
     pub(crate) ping_counters: [u64; MAX_PATHS],
@@ -48,7 +49,7 @@ pub(crate) struct Peer {
     pub(crate) paths: Vec<NetworkPath>,
     pub(crate) session: Option<Session>,
     pub(crate) reassembler: Reassembler,
-    /// As advertised in the peer's last ping.
+    /// The site keys that the peer has, as listed in its last ping.
     pub(crate) key_ids: Vec<KeyId>,
     pub(crate) last_used_key: Option<KeyId>,
     /// Indices into `paths`: one path that is up, or else all paths that are not down.
@@ -89,12 +90,12 @@ impl Peer {
         self.session.as_ref().is_some_and(|session| session.opener.incarnation == incarnation)
     }
 
-    /// `header` is from the datagram that proved freshness. Earlier counters are treated as
-    /// replays.
+    /// `header` belongs to the ping that showed the peer to be live. Datagrams with an earlier
+    /// counter are treated as replays.
     pub(crate) fn start_session(&mut self, keys: &[SiteKey], header: &Header) {
         self.end_session();
         self.session = Some(Session {
-            opener: Opener::new(keys, header.from, header.incarnation),
+            opener: DatagramDecryptor::new(keys, header.from, header.incarnation),
             replay_window: ReplayWindow::starting_after(header.counter),
             ping_counters: [header.counter; MAX_PATHS],
         });
@@ -123,7 +124,9 @@ impl Peer {
         self.paths[path].handle_ping(now, local_incarnation, ping, received);
     }
 
-    /// Prefers the lowest path that is up, but fails back only after `PATH_FAILBACK_DELAY`.
+    /// Updates `active_paths`, and returns the peer's reachability. The working path with the
+    /// lowest index is preferred, but traffic returns to it only once it has been up for
+    /// `PATH_FAILBACK_DELAY`.
     pub(crate) fn select_paths(&mut self, now: Time, timing: &LinkTiming) -> Reachability {
         let conditions: Vec<_> = self.paths.iter().map(|path| path.health(now, timing)).collect();
         for (path, condition) in self.paths.iter_mut().zip(&conditions) {
@@ -147,7 +150,8 @@ impl Peer {
         };
         self.active_paths = match preferred {
             Some(path) => vec![path],
-            // A late path may be broken or just slow. Duplicates do no harm, so use all of them.
+            // No path is up, but a late one may just be slow. Send on all paths that are not down,
+            // because the receiver discards duplicates.
             None => indices.filter(|path| conditions[*path] != PathHealth::Down).collect(),
         };
         if conditions.iter().any(|c| matches!(c, PathHealth::Up | PathHealth::Late)) {

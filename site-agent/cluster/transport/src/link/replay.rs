@@ -4,7 +4,8 @@ use crate::limits::REPLAY_WINDOW;
 
 const BITMAP_WORDS: usize = REPLAY_WINDOW / 64;
 
-/// The last [`REPLAY_WINDOW`] counters; older ones count as seen.
+/// Records which of roughly the last [`REPLAY_WINDOW`] datagram counters were seen. Older counters
+/// count as seen.
 #[derive(Debug)]
 pub(crate) struct ReplayWindow {
     highest: u64,
@@ -28,7 +29,8 @@ impl ReplayWindow {
 
     pub(crate) fn mark_seen(&mut self, counter: u64) {
         if counter > self.highest {
-            // The words that the window moves into still hold counters from its previous lap.
+            // The bitmap is a ring buffer. Clear the words that the window moves into, because they
+            // still hold the bits of older counters.
             let entered = (counter / 64 - self.highest / 64).min(BITMAP_WORDS as u64);
             for n in 0..entered {
                 self.bitmap[word_index((counter / 64 - n) * 64)] = 0;

@@ -24,7 +24,7 @@ pub const TAG_BYTES: usize = 16;
 pub const PROTOCOL_VERSION: u8 = 1;
 
 const MAGIC: [u8; 2] = *b"tm";
-/// Set in a chunk's length prefix. The other 15 bits are the length.
+/// This bit of a chunk's length prefix marks a fragment. The other 15 bits are the length.
 const FRAGMENT_FLAG: u16 = 0x8000;
 /// Length prefix, message id, offset and total length.
 pub(crate) const FRAGMENT_HEADER_BYTES: usize = 2 + 12;
@@ -40,8 +40,8 @@ pub enum DecodeError {
     InvalidField(&'static str),
 }
 
-/// A kind of datagram with its own replay window. Each kind needs one, because thousands of
-/// messages may overtake a ping on a slow path.
+/// The kind of a datagram. Replays are tracked separately for each stream, because thousands of
+/// messages may overtake a ping on a slow path, which would push it out of a shared window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stream {
     Messages,
@@ -125,7 +125,7 @@ impl Header {
     }
 }
 
-/// Describes the last received ping to its sender.
+/// The part of a ping that acknowledges the last ping received in the opposite direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Echo {
     /// The incarnation that sent the echoed ping. Zero if no ping was received.
@@ -133,7 +133,8 @@ pub struct Echo {
     pub seq: u32,
     /// The time between receiving that ping and sending this echo.
     pub age_us: u32,
-    /// The last received ping that was larger than `SAFE_DATAGRAM_BYTES`.
+    /// The sequence number of the last received MTU probe, which is a ping larger than
+    /// `SAFE_DATAGRAM_BYTES`.
     pub last_probe_seq: u32,
 }
 
@@ -151,7 +152,7 @@ pub struct Ping {
 
 const HAS_SESSION_FLAG: u8 = 1;
 const LEAVING_FLAG: u8 = 2;
-/// The part before the key ids.
+/// The length of an encoded ping without its list of key ids.
 const PING_FIXED_BYTES: usize = 2 + 4 + 8 + 4 + 4 + 4;
 
 impl Ping {

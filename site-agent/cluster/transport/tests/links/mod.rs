@@ -257,7 +257,7 @@ fn adding_path_and_removing_peer_loses_no_messages() {
     assert_eq!(net.node_mut(2).received.len(), 2);
     let peers = net.nodes[&1].links.peer_statuses(net.now);
     assert_eq!(peers.len(), 1);
-    assert!(peers[0].paths.iter().all(|path| path.condition == PathHealth::Up), "{peers:?}");
+    assert!(peers[0].paths.iter().all(|path| path.health == PathHealth::Up), "{peers:?}");
     assert!(net.node_mut(1).faults.iter().all(|f| matches!(f, LinkFault::UnknownNode { .. })));
 }
 

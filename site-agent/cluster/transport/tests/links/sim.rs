@@ -146,10 +146,10 @@ impl SimNetwork {
                         }
                     }
                     Effect::Message { from, message } => {
-                        node.received.push((from.0, message.to_vec()))
+                        node.received.push((from.0, message.to_vec()));
                     }
                     Effect::ReachabilityChanged { node: peer, reachability: reach } => {
-                        node.reachability_changes.push((self.now, peer.0, reach))
+                        node.reachability_changes.push((self.now, peer.0, reach));
                     }
                     Effect::FaultDetected(fault) => node.faults.push(fault),
                 }
@@ -175,7 +175,7 @@ impl SimNetwork {
                 self.in_flight.pop_front_if(|datagram| datagram.arrives_at <= next)
             {
                 if (self.delivery_filter)(&datagram) {
-                    self.capture.iter_mut().for_each(|tape| tape.push(datagram.clone()));
+                    self.capture.iter_mut().for_each(|captured| captured.push(datagram.clone()));
                     self.deliver(datagram);
                 }
             } else {

@@ -21,7 +21,8 @@ pub(in crate::agent) async fn release_after_catch_up(
     term: Term,
 ) {
     let (started_at, mut changed) = (Instant::now(), shared.change_counter.subscribe());
-    // A site whose service has failed cannot resume it, so the move is never cancelled.
+    // A move away from a failed service is never cancelled, because this site could not resume the
+    // service.
     let failed = shared.state().ticket_failures.contains_key(&ticket);
     loop {
         changed.borrow_and_update();
@@ -29,7 +30,8 @@ pub(in crate::agent) async fn release_after_catch_up(
         let read = shared.member.inspect(move |member, _| {
             let (registry, local_site) = (member.registry()?, &member.settings().name);
             let t = registry.ticket(ticket)?;
-            // A copy that has lost its history cannot tell where its log ended.
+            // Timeline 0 means that the copy has lost its history. Such a copy cannot report where
+            // its log ended, so there is no position to wait for.
             let local_position = t
                 .data
                 .as_ref()
@@ -61,7 +63,7 @@ pub(in crate::agent) async fn release_after_catch_up(
             Some(_) => {}
         }
         let _ = timeout(TICK_INTERVAL, changed.changed()).await;
-        sleep(COPY_FAST_POLL_INTERVAL / 4).await; // a refused command must not spin
+        sleep(COPY_FAST_POLL_INTERVAL / 4).await; // avoids a busy loop if the cancel is refused
     }
     while shared.member.try_send_input(Input::Stopped { ticket, term }).is_err() {
         sleep(COPY_FAST_POLL_INTERVAL).await;

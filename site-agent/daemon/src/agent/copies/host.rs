@@ -1,11 +1,12 @@
-//! Connects the task of a copy with the ledger, and with what runs on its machine.
+//! Gives a copy task access to the ledger and to the state of the local service, through one
+//! interface for single-machine and multi-node sites.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tierce_api::control::CopyFacts;
 use tierce_config::Config;
-use tierce_executor::file_lock;
+use tierce_executor::lock_with_timeout;
 use tierce_ticket::command::{Command, Outcome};
 use tierce_ticket::data::{CopyStep, DataOp, PromotionRank};
 use tierce_ticket::ids::TicketName;
@@ -31,7 +32,7 @@ pub(super) enum CopyHost {
 
 pub(super) struct CopySnapshot {
     pub(super) facts: CopyFacts,
-    /// The state of the primary on this machine.
+    /// Whether this machine currently runs the copy as the primary, or is starting or stopping it.
     pub(super) phase: RunPhase,
 }
 
@@ -95,7 +96,8 @@ impl CopyHost {
         timeout(COPY_COMMIT_TIMEOUT, committed).await.unwrap_or(Err(CopyError::LedgerTimeout))
     }
 
-    /// On a node the alarm is only logged. The copy's report carries it to the other members.
+    /// At a multi-node site the alarm is only logged. The other members learn of faults from the
+    /// copy's report in the ledger.
     pub(super) fn raise_alarm(&self, text: String) {
         match self {
             Self::Standalone(shared) => shared.raise_alarm(text),
@@ -103,8 +105,9 @@ impl CopyHost {
         }
     }
 
-    /// Serializes a start of the store with a demotion by the cluster. The demotion would fail if a
-    /// new server appeared, and the node would be fenced.
+    /// For a start step at a multi-node site, takes the lock that the cluster holds while it
+    /// demotes the data store. A server that started during the demotion would make it fail, and
+    /// the node would be fenced.
     pub(super) async fn lock_for_start(
         &self,
         ticket: &TicketName,
@@ -118,7 +121,8 @@ impl CopyHost {
         .await
     }
 
-    /// The site's cluster places the primary by rank. Does nothing at a single-machine site.
+    /// Publishes the rank by which the site's cluster chooses the node for the primary. Does
+    /// nothing at a single-machine site.
     pub(super) fn set_rank(&self, ticket: &TicketName, rank: PromotionRank) {
         if let Self::Node(node) = self {
             node.set_rank(ticket.as_str(), rank);

@@ -1,11 +1,11 @@
-//! This site's copies of the tickets' data (D1 to D8).
+//! Manages this site's copies of the tickets' data (rules D1 to D8 in docs/protocol.md).
 //!
-//! - This file keeps `max-loss` and the list of copies in the ledger equal to the files.
-//! - `task` drives one copy by the steps that the core's `CopyManager` chooses.
-//! - `host` connects a task with the ledger and with what runs on its machine.
-//! - `node` runs the tasks on each node of a site with many nodes.
-//! - `progress` derives the primary's ceiling and floor from its recent positions.
-//! - `drain` holds a release back until the successor has all the data.
+//! - This module writes the configured `max-loss` and list of copies to the ledger.
+//! - `task` manages one copy, by executing the steps that `CopyManager` chooses.
+//! - `host` gives a task access to the ledger and to the state of the local service.
+//! - `node` runs the tasks on each node of a multi-node site.
+//! - `progress` computes the log offsets by which a primary bounds the data loss.
+//! - `drain` delays the release of a ticket until the next holder has all the data.
 
 mod drain;
 mod host;
@@ -33,7 +33,8 @@ use crate::data::driver::CopyTasks;
 use crate::limits::{COPY_FAST_POLL_INTERVAL, NODE_HEARTBEAT_TIMEOUT, TICK_INTERVAL};
 use crate::shared::AgentContext;
 
-/// Runs until the member has ended.
+/// Writes the configured data settings to the ledger, and either starts the copy tasks (on a single
+/// machine) or reports lost nodes (at a multi-node site). Runs until the member has ended.
 pub(super) async fn supervise_copies(shared: Arc<AgentContext>) {
     // The log index at which the ledger matched the configuration. It lets most iterations skip the
     // comparison.
@@ -150,8 +151,8 @@ fn data_config_commands(member: &Member, configured: &DataConfigByTicket) -> Vec
             (Some(data), Some(SiteDataConfig { max_loss, copies }))
                 if data.max_loss == *max_loss =>
             {
-                // Keep the primary's copy declared: its node rejects a configuration without that
-                // copy, and continues to serve.
+                // Keep the primary's copy declared, even if this node's configuration has dropped
+                // it. The primary's own node rejects such a configuration and continues to serve.
                 let known = data.copies_at([site]);
                 let primary =
                     data.latest_fork().map(|head| &head.copy).filter(|_| !data.primary_demoted);

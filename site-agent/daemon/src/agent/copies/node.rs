@@ -1,8 +1,9 @@
-//! The copies on one node of a site with many nodes.
+//! Manages the data copies on one node of a multi-node site.
 //!
-//! Each node's agent runs the tasks of its own copies, whether it acts or stands by. It reaches the
-//! ledger through its control socket, like an operator. The site's cluster chooses the node of the
-//! primary by the ranks that the nodes publish, and starts `crate::data::primary` there.
+//! Every node's agent runs the tasks for its local copies, even while it is on standby. The tasks
+//! reach the ledger through the local agent's control socket, which relays requests to the active
+//! agent. Each node also publishes a rank for its copy. The site's cluster chooses the node for the
+//! primary by these ranks, and promotes it with the resource agent in `crate::data::primary`.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -38,7 +39,7 @@ use crate::shared::SharedConfig;
 /// State shared by the copy tasks of one node.
 pub(super) struct NodeCopyHost {
     pub(super) config: SharedConfig,
-    /// The socket of the node process.
+    /// The control socket of the cluster daemon on this node.
     pub(super) socket: PathBuf,
     pub(super) facts_changed: watch::Sender<u64>,
     copies: CopyTasks,
@@ -50,11 +51,13 @@ pub(super) struct NodeCopyHost {
 struct HostState {
     facts: BTreeMap<String, CopyFacts>,
     ranks: BTreeMap<String, PromotionRank>,
-    /// The tickets that have more than one resource for their primary.
+    /// The tickets for which the CIB defines more than one primary resource. Their copies refuse a
+    /// promotion.
     multi_primary_tickets: Vec<String>,
 }
 
-/// Starts the tasks that last as long as this process.
+/// Spawns the tasks that poll the ledger, publish the ranks and serve this node's copy socket. They
+/// run until the process exits.
 pub(in crate::agent) fn start_copy_host(
     config: &SharedConfig,
     socket: &Path,
@@ -87,8 +90,6 @@ impl NodeCopyHost {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    // ----- the ledger ----------------------------------------------------------------------
-
     pub(super) fn cached_facts(&self, ticket: &str) -> Option<CopyFacts> {
         self.lock_state().facts.get(ticket).cloned()
     }
@@ -100,7 +101,8 @@ impl NodeCopyHost {
     ) -> Result<(), CopyError> {
         let result = self.call_active_agent(CommitCopy { name, op }).await.map(drop);
         if result.is_err() {
-            // The next try needs the revision that the ledger has now.
+            // Refresh the cache, because a retry must name the copy's current revision in the
+            // ledger.
             let _ = self.fetch_copy_facts(Vec::new()).await;
         }
         result
@@ -152,15 +154,14 @@ impl NodeCopyHost {
         Ok(hashes)
     }
 
-    // ----- the site's cluster --------------------------------------------------------------
-
     pub(super) fn set_rank(&self, ticket: &str, rank: PromotionRank) {
         if self.lock_state().ranks.insert(ticket.to_owned(), rank) != Some(rank) {
             self.rank_changed.notify_one();
         }
     }
 
-    /// Compares with the CIB each time, because a node loses its attributes when it rejoins.
+    /// Publishes the copies' ranks as node attributes. The ranks are compared with the CIB, not
+    /// with the values last sent, because a node loses its attributes when it rejoins.
     async fn publish_ranks(self: Arc<Self>) {
         let node = self.config.get().node.clone().unwrap_or_default();
         let (mut version, mut published) = (None, BTreeMap::new());
@@ -213,16 +214,14 @@ impl NodeCopyHost {
                 (_, Some(PromotionRank::Behind)) => "50",
                 (_, Some(PromotionRank::Newest)) => "100",
                 (_, Some(PromotionRank::Primary)) => "1000",
-                // This score outweighs the stickiness, so the primary follows the store's own
-                // failover.
+                // The data store's own cluster has elected this copy. The score outweighs the
+                // resource stickiness, so that the primary resource follows the election.
                 (_, Some(PromotionRank::Elected)) => "500000",
             };
             Some((primary::copy_score_attribute(&t.name), score))
         });
         scores.collect()
     }
-
-    // ----- programs on this node -----------------------------------------------------------
 
     async fn handle_connection(self: Arc<Self>, mut connection: Connection) -> std::io::Result<()> {
         let Ok(request) = connection.receive().await else { return Ok(()) };
@@ -298,7 +297,8 @@ fn parse_cib_summary(text: String, node: &str) -> Option<CibSummary> {
     let doc = Document::parse(text).ok()?;
     let node_attributes =
         transient_attributes(&doc, node).into_iter().map(|(k, v)| (k.to_owned(), v.to_owned()));
-    let multi_primary = primary::count_by_ticket(&doc).into_iter().filter(|(_, count)| *count > 1);
+    let multi_primary =
+        primary::count_primaries_by_ticket(&doc).into_iter().filter(|(_, count)| *count > 1);
     Some(CibSummary {
         version: Version::from_element(doc.root()).ok()?.to_string(),
         node_attributes: node_attributes.collect(),

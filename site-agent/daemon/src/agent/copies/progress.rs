@@ -1,4 +1,6 @@
-//! Derives the ceiling and floor that a primary reports from its recent log positions (D1, D2).
+//! Computes two log offsets from a primary's recent positions (D1, D2). The *ceiling* is the offset
+//! that the primary does not write beyond. The *floor* is the offset that a standby must have
+//! reached if `max-loss` is a duration.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -32,9 +34,12 @@ impl WriteProgress {
         }
     }
 
-    /// Returns the distance from the end of the log to the ceiling. Where it is estimated, it
-    /// covers the writes of a partitioned primary until its lease ends, at the second highest
-    /// recent rate. The highest may be a single jump, as when a backup starts a new log segment.
+    /// Returns the distance from the end of the log to the ceiling.
+    ///
+    /// If the store enforces the ceiling and `max-loss` is a nonzero amount of log, the distance is
+    /// half of that amount. Otherwise it estimates what a partitioned primary writes until its
+    /// lease ends. The estimate uses the second highest recent write rate, because the highest may
+    /// be a single jump, as when a backup starts a new log segment.
     pub(super) fn ceiling_headroom(
         &self,
         max_loss: MaxLoss,
@@ -57,8 +62,9 @@ impl WriteProgress {
         (written as u64).max(min_headroom)
     }
 
-    /// The offset that a standby needs for a `max-loss` in time. A primary that is cut off before
-    /// its next report writes for one more lease, and that time counts too.
+    /// Returns the offset that a standby must have reached if `max-loss` is a duration, and zero
+    /// otherwise. The allowed lag is reduced by one lease and one poll, because a primary that is
+    /// cut off can keep writing for that long after its last report.
     pub(super) fn min_standby_offset(
         &self,
         now: Instant,

@@ -1,7 +1,8 @@
-//! The task of one copy. It observes the store, and carries out what `CopyManager` chooses.
+//! The task that manages one copy. It polls the data store, and executes the steps that
+//! `CopyManager` chooses.
 //!
-//! A request interrupts the observation, so that a slow action does not delay a takeover. Nothing
-//! interrupts a rewind or a seed.
+//! A request, such as one for a promotion, interrupts the polling, so that a slow driver action
+//! does not delay a takeover. A rewind or a seed is never interrupted.
 
 use std::fmt::Display;
 use std::mem::discriminant;
@@ -81,8 +82,8 @@ struct CopyTask {
     manager: CopyManager,
     progress: WriteProgress,
     rejoin_failure: Option<RejoinFailure>,
-    /// The hash of the ledger's facts, and the run phase. After a change, the copy is polled at
-    /// once and then at a shorter interval.
+    /// The hash of the ledger's facts and the run phase, as last seen. When either changes, the
+    /// copy is polled at once and then at a shorter interval.
     last_state: Option<(u64, RunPhase)>,
     state_changed_at: Instant,
     last_poll: PollSample,
@@ -173,8 +174,6 @@ impl CopyTask {
         query(&mut self.manager, &context)
     }
 
-    // ----- periodic polling - ---------------------------------------------------------------
-
     /// Reconciles once, then waits for a change or the next poll. Returns early with a rewind or a
     /// seed that is due.
     async fn reconcile_and_wait(&mut self, driver: &DataDriver) -> Option<CopyStep> {
@@ -200,9 +199,11 @@ impl CopyTask {
         }
     }
 
-    /// Runs each kind of driver action at most once. A rewind or seed is returned instead of run.
+    /// Observes the store and executes the manager's steps, each kind of driver action at most
+    /// once. A rewind or seed is returned instead, so that the caller can run it without
+    /// interruption.
     async fn reconcile(&mut self, driver: &DataDriver) -> Option<CopyStep> {
-        // The store gives no useful response while the runner demotes it.
+        // Skip the poll during a demotion, because the store gives no useful response then.
         let snapshot =
             self.ticket_snapshot().await.filter(|snapshot| snapshot.phase != RunPhase::Stopping)?;
         let (mut observation, mut failed) = self.observe_store(driver).await;
@@ -228,8 +229,9 @@ impl CopyTask {
                 (self.manager.driver_error, failed, step) =
                     (Some(failure.reason.clone()), true, None);
             }
-            // In a move the stream ends because the primary stops. `follow` would wait for it, and
-            // delay the report that the move waits for.
+            // During a move, do not reconnect to the same upstream: replication has ended because
+            // the primary stopped. The `follow` action would wait for that primary, and delay the
+            // position report that the move needs.
             let follows = observation.upstream.clone().map(CopyStep::Follow);
             step = step.filter(|step| !snapshot.facts.is_moving || follows.as_ref() != Some(step));
             step = step.filter(|step| !tried.contains(&discriminant(step)));
@@ -255,8 +257,8 @@ impl CopyTask {
         None
     }
 
-    /// Disarms the containment rule of a primary that ended without a demotion. Returns a fault to
-    /// report, if any.
+    /// Unblocks the outgoing traffic of a former primary that ended without a demotion. Returns a
+    /// fault if that fails, or if a primary runs outside its cgroup with no other safeguard.
     fn reconcile_containment(
         &self,
         driver: &DataDriver,
@@ -286,8 +288,10 @@ impl CopyTask {
             .map(|_| OUTSIDE_CGROUP_MESSAGE.to_owned())
     }
 
-    /// An elected copy keeps its rank for a while if its state is unknown. A switchover restarts
-    /// the new leader, and a lower rank at that moment would make the site undo the switchover.
+    /// Publishes the copy's promotion rank. A copy that the store's own cluster has elected keeps
+    /// its rank for `ELECTION_GRACE` while the election state is unknown. The reason is that a
+    /// switchover restarts the new leader, and a lower rank then would make the site undo the
+    /// switchover.
     fn update_rank(&mut self, snapshot: &CopySnapshot, observation: &StoreObservation) {
         let (rank, is_unknown) = self.with_manager(snapshot, observation, |_, context| {
             (context.promotion_rank(), context.is_election_unknown())
@@ -305,8 +309,9 @@ impl CopyTask {
         self.host.set_rank(&self.ticket, rank);
     }
 
-    /// A store with a limit is observed whenever it has used about a quarter of the reserve.
-    /// Otherwise a busy primary stalls at its limit, and its standby seems to lag.
+    /// If the store enforces a write limit, it is polled each time it has written about a quarter
+    /// of the headroom below the ceiling. With slower polls, a busy primary would stall at its
+    /// limit, and its standby would seem to lag.
     fn update_poll_interval(&mut self, snapshot: &CopySnapshot, observation: &StoreObservation) {
         let sample = PollSample { started_at: Instant::now(), log_end: observation.end_offset() };
         let previous = std::mem::replace(&mut self.last_poll, sample);
@@ -314,18 +319,18 @@ impl CopyTask {
             .write_limit
             .map_or(0, |_| observation.end_offset().saturating_sub(previous.log_end));
         let rate = written as f64 / previous.started_at.elapsed().as_secs_f64();
-        let reserve = self.progress.ceiling_headroom(
+        let headroom = self.progress.ceiling_headroom(
             snapshot.facts.data.max_loss,
             snapshot.facts.lease,
             true,
         );
-        let interval = Duration::try_from_secs_f64(reserve as f64 / 4.0 / rate);
+        let interval = Duration::try_from_secs_f64(headroom as f64 / 4.0 / rate);
         self.max_poll_interval = interval
             .unwrap_or(COPY_POLL_INTERVAL)
             .clamp(COPY_FAST_POLL_INTERVAL, COPY_POLL_INTERVAL);
     }
 
-    /// The flag is true if the driver failed or reported a problem.
+    /// The returned flag is true if the driver failed or reported a problem.
     async fn observe_store(&mut self, driver: &DataDriver) -> (StoreObservation, bool) {
         let observation = driver
             .observe_store(DRIVER_ACTION_TIMEOUT)
@@ -352,7 +357,8 @@ impl CopyTask {
         }
     }
 
-    /// Programs repeat passwords in their errors, and the arbitrator may be shared.
+    /// Error output can contain passwords. They must stay out of the ledger, because the arbitrator
+    /// stores it too and may be shared with other tenants.
     fn redact_for_ledger(&self, text: &impl Display) -> String {
         format_bounded_note(
             "",
@@ -386,8 +392,6 @@ impl CopyTask {
         Ok(())
     }
 
-    // ----- promotion -----------------------------------------------------------------------
-
     async fn handle_promote_request(
         &mut self,
         driver: &DataDriver,
@@ -404,11 +408,11 @@ impl CopyTask {
             _release_on_drop: held,
         });
         let _ = reply.send(permit);
-        let _ = released.await; // the runner promotes meanwhile
+        let _ = released.await; // pauses this task until the requester has promoted
     }
 
-    /// D4 inside a site: the last primary is on another node that is up. Waits for its final
-    /// position, and until this copy has reached it.
+    /// Makes a move between two nodes of this site lossless (D4). If the previous primary's node is
+    /// still up, waits a bounded time until this copy has reached that primary's final position.
     async fn catch_up_with_previous_primary(&mut self, driver: &DataDriver) -> Option<()> {
         let started_at = Instant::now();
         loop {
@@ -441,9 +445,12 @@ impl CopyTask {
         self.catch_up_with_previous_primary(driver).await;
         let mut retries = 0;
         loop {
-            // The replay may take long. The runner's start timeout ends the wait.
+            // Detaching replays the received log, which can take long. In practice the runner's
+            // start timeout ends the wait before `REJOIN_TIMEOUT` does.
             let detached = driver.run_step(&CopyStep::Detach, REJOIN_TIMEOUT).await;
-            // Only a leader can detach. An election between the two calls must not hide that.
+            // In a store that elects its own leader, detaching has an effect only on the leader.
+            // Take the election state from the output of the detach, because this copy could be
+            // elected between the detach and the observation below.
             let output =
                 detached.as_deref().ok().and_then(|output| serde_json::from_str(output).ok());
             let had_other_leader =
@@ -466,7 +473,8 @@ impl CopyTask {
                     sleep(COPY_FAST_POLL_INTERVAL).await;
                     continue;
                 }
-                // This copy's history is unknown, so a retry would only delay the failover.
+                // Timeline 0 means that the copy's history is unknown. A retry cannot change that
+                // and would only delay the failover, so try once.
                 (Ok(observation), Ok(_))
                     if observation.position.is_some_and(|position| position.timeline == 0) =>
                 {
@@ -478,8 +486,8 @@ impl CopyTask {
             if result.is_ok() || retries == MAX_COMMIT_RETRIES {
                 return result;
             }
-            // The store may have been starting. An earlier report may have overtaken the
-            // operation, or the leader may be new.
+            // Retry, because the cause may be transient: the store was still starting, an earlier
+            // report changed the copy's revision, or the ledger has a new leader.
             sleep(COPY_FAST_POLL_INTERVAL * (1 << retries)).await;
             retries += 1;
         }
@@ -508,8 +516,6 @@ impl CopyTask {
         Err(CopyError::NotPromotable(observation.role))
     }
 
-    // ----- rejoining -----------------------------------------------------------------------
-
     async fn handle_rejoin_request(
         &mut self,
         driver: &DataDriver,
@@ -535,7 +541,8 @@ impl CopyTask {
         self.execute_rejoin(driver, &step).await
     }
 
-    /// The ledger must stop counting on this copy before it changes.
+    /// Marks the copy as seeding in the ledger. This must precede a rewind or a seed, so that no
+    /// takeover relies on data that is being overwritten.
     async fn report_seeding(&mut self, driver: &DataDriver) -> Result<(), CopyError> {
         let seeding = StoreObservation { role: CopyRole::Seeding, ..StoreObservation::default() };
         self.manager.driver_error = None;
@@ -551,7 +558,8 @@ impl CopyTask {
             if result.is_ok() || retries == MAX_COMMIT_RETRIES {
                 return result;
             }
-            // This machine may not have seen the result of its last report yet.
+            // Retry, because the report is refused if this machine has not yet seen the revision
+            // that its previous report created.
             sleep(COPY_FAST_POLL_INTERVAL * (1 << retries)).await;
             retries += 1;
         }

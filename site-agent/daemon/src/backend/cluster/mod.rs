@@ -1,5 +1,5 @@
-//! The backend for a site of Tierce's own nodes. The cluster runs the dependents, and the runner
-//! passes it the lease deadlines.
+//! The backend for a multi-node site that runs Tierce's own cluster. The cluster runs the resources
+//! that depend on tickets, and the runner passes it the lease deadlines.
 
 pub(crate) mod node_process;
 
@@ -24,8 +24,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Activity, AgentRole, BackendError, Correction, DrainOutcome, ReloadError, ServiceState,
-    SiteBackend, SiteObservation, UnusedTicketPolicy,
+    AgentRole, BackendError, CorrectiveAction, DrainOutcome, ReloadError, ResourceActivity,
+    ServiceState, SiteBackend, SiteObservation, UnusedTicketPolicy,
 };
 use crate::backend::limits::{
     CLUSTER_IDLE_TIMEOUT, CLUSTER_POLL_INTERVAL, CLUSTER_REQUEST_TIMEOUT,
@@ -68,8 +68,8 @@ impl SiteBackend for NativeCluster {
         let deadline = Instant::now() + timeout;
         let now = Duration::from_nanos(crate::clock::now().as_nanos());
         if let Err(refusal) = self.hold_tickets(vec![lease.clone()]).await {
-            // After a short partition the service has been stopped, but the site still holds the
-            // ticket in the same term.
+            // The nodes refuse a term that they have already released. After a short partition,
+            // the site may still hold the ticket in that term, so reopen the ticket and try again.
             let reopen = ReopenTicket { ticket: lease.ticket.clone(), requested_at: now };
             call_node_async(&self.socket, reopen, CLUSTER_REQUEST_TIMEOUT)
                 .await
@@ -89,7 +89,7 @@ impl SiteBackend for NativeCluster {
             let request = DrainTicket { ticket: lease.ticket.clone(), term: lease.term };
             match call_node_async(&self.socket, request, CALL_TIMEOUT).await {
                 Ok(()) => return Ok(DrainOutcome::Released),
-                // The node times each request out, but continues the release.
+                // A timeout ends only the request. The node continues the release, so ask again.
                 Err(ControlError::Refused(NodeError::TimedOut)) if Instant::now() < deadline => {}
                 Err(error) => return Err(error.into()),
             }
@@ -97,7 +97,7 @@ impl SiteBackend for NativeCluster {
     }
 
     async fn stop_ticket(&self, lease: &HeldLease, timeout: Duration) -> Result<(), BackendError> {
-        // Term 0: this agent never started the ticket, so it may run under any term.
+        // Term 0 means that this agent never started the ticket, so release it whatever its term.
         let term = Some(lease.term).filter(|term| *term > 0);
         let release = ReleaseTicket { ticket: lease.ticket.clone(), term };
         Ok(call_node_async(&self.socket, release, timeout).await?)
@@ -112,9 +112,13 @@ impl SiteBackend for NativeCluster {
         &self,
         ticket: &str,
         timeout: Duration,
-    ) -> Result<Activity, BackendError> {
+    ) -> Result<ResourceActivity, BackendError> {
         let usage = call_node_async(&self.socket, GetTicketUse(ticket.to_owned()), timeout).await?;
-        Ok(if usage == TicketUse::Active { Activity::Allowed } else { Activity::Stopped })
+        Ok(if usage == TicketUse::Active {
+            ResourceActivity::Allowed
+        } else {
+            ResourceActivity::Stopped
+        })
     }
 
     async fn observe_site(
@@ -136,11 +140,12 @@ impl SiteBackend for NativeCluster {
         self.hold_tickets(running).await
     }
 
-    /// Nobody can grant or revoke by hand, because the nodes take tickets from this agent alone.
-    fn correction_for_running_ticket(&self, state: &ServiceState) -> Option<Correction> {
+    /// Unlike with Pacemaker, there are no manual grants or revocations to correct, because the
+    /// nodes accept tickets only from the active agent.
+    fn correction_for_running_ticket(&self, state: &ServiceState) -> Option<CorrectiveAction> {
         let stranded =
-            (state.is_granted && state.is_stuck_down).then_some(Correction::GiveUpIfBlocked);
-        state.failure_reason.clone().map(Correction::GiveUp).or(stranded)
+            (state.is_granted && state.is_stuck_down).then_some(CorrectiveAction::GiveUpIfBlocked);
+        state.failure_reason.clone().map(CorrectiveAction::GiveUp).or(stranded)
     }
 
     fn unused_ticket_policy(&self) -> UnusedTicketPolicy {
@@ -171,12 +176,12 @@ impl SiteBackend for NativeCluster {
 
     fn add_diagnostics(
         &self,
-        parcel: &mut ReportArchive,
+        archive: &mut ReportArchive,
         _run: fn(&[&str]) -> Vec<u8>,
     ) -> Option<Vec<u8>> {
-        parcel.add_file("state.json", json_or_error(call_node(&self.socket, GetState)));
-        parcel.add_file("membership.json", json_or_error(call_node(&self.socket, GetMembership)));
-        parcel.add_file("fencings.json", json_or_error(call_node(&self.socket, GetFencings)));
+        archive.add_file("state.json", json_or_error(call_node(&self.socket, GetState)));
+        archive.add_file("membership.json", json_or_error(call_node(&self.socket, GetMembership)));
+        archive.add_file("fencings.json", json_or_error(call_node(&self.socket, GetFencings)));
         Some(call_node(&self.socket, GetCib).unwrap_or_else(|e| e.to_string()).into_bytes())
     }
 
@@ -217,7 +222,7 @@ async fn wait_for_start(
             {
                 cleanup_attempted = true;
                 let socket = socket.to_owned();
-                // The cleanup blocks, which the runner's loop must not.
+                // The cleanup is a blocking call, so keep it off the runner's event loop.
                 let cleanup = spawn_blocking(move || {
                     failed_resources
                         .iter()
@@ -234,7 +239,8 @@ async fn wait_for_start(
             }) => {
                 return Ok(());
             }
-            // For a moment nothing may run anywhere: a node was lost, and the others regroup.
+            // An idle cluster is not a failure at once. After the loss of a node, nothing may be
+            // running while the remaining nodes regroup.
             Ok(ServiceState {
                 is_granted: true,
                 in_transition: false,
@@ -257,7 +263,7 @@ async fn wait_for_start(
     }
 }
 
-/// Returns `last` if the cluster's version has not changed.
+/// Returns `last` if the CIB version has not changed.
 async fn observe_tickets(
     socket: &Path,
     tickets: &[String],
@@ -265,7 +271,8 @@ async fn observe_tickets(
 ) -> Result<SiteObservation, BackendError> {
     let request =
         ObserveTickets { tickets: tickets.to_vec(), unless_version: last.cib_version.clone() };
-    // Planning may take long, but a node that hangs must not hold the caller up for that time.
+    // The request has a long timeout, because the node runs the scheduler to answer it. Ping the
+    // node meanwhile, so that a hung node is noticed sooner.
     let changed = tokio::select! {
         biased;
         changed = call_node_async(socket, request, CALL_TIMEOUT) => changed,

@@ -1,8 +1,9 @@
-//! The node process of a site with many nodes. The agent starts it and watches it.
+//! Starts and supervises the node process (`tierce-site-node`) of a multi-node site.
 //!
-//! An operator sees one service. The processes stay apart because either must survive a crash of
-//! the other. If the agent dies, the node keeps its resources, and the next agent adopts it. If the
-//! node dies, the agent starts it again. The node stops only when the agent is told to stop.
+//! The operator manages one service, but the agent and the node are separate processes, so that
+//! each survives a crash of the other. If the agent dies, the node keeps its resources running, and
+//! the next agent adopts the node. If the node dies, the agent restarts it. The node stops only
+//! when the agent is told to stop.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -21,7 +22,7 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 use tierce_cluster::control::{ControlError, call_node_async};
 use tierce_cluster::request::ReloadSettings;
-use tierce_cluster::settings::{FILE_NAME, NodeSettings};
+use tierce_cluster::settings::{NODE_SETTINGS_FILE_NAME, NodeSettings};
 use tierce_config::{Config, SiteKind};
 
 use crate::backend::ReloadError;
@@ -35,7 +36,7 @@ const MAX_RESTART_DELAY: Duration = Duration::from_secs(5);
 const MIN_STABLE_UPTIME: Duration = Duration::from_secs(2);
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Keeps the node running. Dropping it leaves the node alone.
+/// Keeps the node process running. Dropping the supervisor does not stop the node.
 pub(crate) struct NodeSupervisor {
     state: Arc<(Mutex<SupervisorState>, Condvar)>,
     thread: JoinHandle<()>,
@@ -58,7 +59,8 @@ impl NodeSupervisor {
         if config.local_site_nodes().is_empty() {
             return Ok(None);
         }
-        // After an `exec`, the agent still has its previous children, including zombies.
+        // Reap zombies. The agent restarts itself with `exec`, and so inherits the children of its
+        // previous run.
         let reap = || waitpid(None, Some(WaitPidFlag::WNOHANG));
         while reap().is_ok_and(|status| status != WaitStatus::StillAlive) {}
         let state: Arc<(Mutex<SupervisorState>, Condvar)> = Arc::default();
@@ -104,7 +106,8 @@ fn supervise_node(
             return;
         }
         drop(guard);
-        // Only a child can be waited for. The node of an earlier agent is watched at its socket.
+        // `waitpid` works only for a child. A node that was adopted from an earlier agent is
+        // watched by polling its socket instead.
         let exit_status = node_pid.and_then(|pid| waitpid(pid, None).ok());
         while node_pid.is_some() && exit_status.is_none() && listener_pid(socket) == node_pid {
             std::thread::sleep(MIN_RESTART_DELAY);
@@ -141,7 +144,7 @@ pub(crate) fn stop_orphaned_node(config: &Config) -> nix::Result<bool> {
 
 fn listener_pid(socket: &Path) -> Option<Pid> {
     let peer = getsockopt(&UnixStream::connect(socket).ok()?, PeerCredentials).ok()?;
-    // The kernel reports 0 for a process in another namespace.
+    // The kernel reports PID 0 for a process in another PID namespace.
     (peer.pid() > 0).then(|| Pid::from_raw(peer.pid()))
 }
 
@@ -153,7 +156,7 @@ fn spawn_node(config: &Config, path: &Path) -> io::Result<Pid> {
         |new: &Config| new.site_kind() == config.site_kind() && new.data == config.data;
     let config = Config::load(path).ok().filter(is_compatible).unwrap_or_else(|| config.clone());
     let settings = config.node_settings().ok_or(io::ErrorKind::NotFound)?;
-    let file = write_node_settings(&settings, &config.data.join(FILE_NAME))?;
+    let file = write_node_settings(&settings, &config.data.join(NODE_SETTINGS_FILE_NAME))?;
     let mut command = Command::new(std::env::current_exe()?.with_file_name(NODE_PROGRAM));
     // A separate process group shields the node from a Ctrl-C meant for the agent.
     command.arg("run").arg(file).stdin(Stdio::null()).process_group(0);
@@ -186,7 +189,7 @@ pub(super) async fn reload_node_settings(
             node: old.node.clone().unwrap_or_default(),
         });
     }
-    let in_use = config.data.join(FILE_NAME);
+    let in_use = config.data.join(NODE_SETTINGS_FILE_NAME);
     let staged = in_use.with_extension("new");
     let write_error = |e: io::Error| ReloadError::Write(in_use.clone(), e);
     let Some(settings) = config.node_settings() else { return Ok(()) };

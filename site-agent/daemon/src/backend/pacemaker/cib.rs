@@ -1,9 +1,9 @@
 //! Reads the state of tickets from Pacemaker's CIB, and computes what Tierce adds to it.
 //!
-//! Pacemaker starts the dependents of a granted ticket on any node that has room, and knows no
-//! leases. So Tierce adds a constraint to each dependent: it runs only on nodes with the attribute
-//! `tierce-TICKET`. A node has that attribute only while its own guard watches the lease. So
-//! granting the ticket by hand starts nothing.
+//! Pacemaker starts the resources that depend on a granted ticket on any node that has room, and
+//! knows no leases. Tierce therefore adds a constraint that restricts each such resource to nodes
+//! with the attribute `tierce-TICKET`. A node has that attribute only while its own guard watches
+//! the lease. As a result, granting the ticket by hand starts nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -15,7 +15,7 @@ use tierce_cluster::observation::tickets::{
 };
 use tierce_scheduler::{StopOperation, schedule};
 
-use crate::backend::{Activity, BackendError};
+use crate::backend::{BackendError, ResourceActivity};
 
 const CONSTRAINT_ID_PREFIX: &str = "tierce-guard-";
 
@@ -36,7 +36,8 @@ impl ConstraintRepair {
     }
 }
 
-/// Covers Tierce's own constraints that are missing, modified or obsolete.
+/// Returns the changes that create, restore or delete Tierce's own location constraints, so that
+/// each resource that depends on one of `tickets` has one.
 pub(super) fn plan_constraint_repairs(doc: &Document, tickets: &[String]) -> Vec<ConstraintRepair> {
     let mut wanted = BTreeMap::new();
     for ticket in tickets {
@@ -123,29 +124,34 @@ pub(super) fn evaluate_tickets(
     Ok(states.collect())
 }
 
-/// A ticket's activity in the whole cluster, for the agent on `node`. It is an error if dependents
-/// run without the ticket: they must stop first.
+/// Returns the cluster-wide state of a ticket's resources, as seen by the agent on `node`. Fails if
+/// resources are active although the ticket is revoked or on standby, which makes the runner stop
+/// them.
 pub(super) fn site_activity(
     doc: &mut Document,
     ticket: &str,
     node: &str,
     now: Moment,
-) -> Result<Activity, BackendError> {
+) -> Result<ResourceActivity, BackendError> {
     let (is_allowed, nodes) = (node_allows_ticket(doc, ticket, node), online_nodes(doc));
     let is_allowed_somewhere = !nodes_allowing_ticket(doc, ticket).is_empty();
     let (plan, mut states) =
         plan_service_states(doc, &[ticket.to_owned()], now).map_err(BackendError::invalid_cib)?;
     let ServiceState { is_granted: granted, is_standby: standby, active_resources: active, .. } =
         states.pop().unwrap_or_default().1;
-    // `active` lacks the resources that depend on the ticket through others.
+    // `active` lists only direct dependents. The stop operations also cover resources that depend
+    // on the ticket through other resources.
     let running = !active.is_empty()
         || nodes.iter().flat_map(|node| plan.stop_operations(ticket, node)).any(|end| end.active);
     match granted && !standby {
-        true if is_allowed => Ok(Activity::Allowed),
+        true if is_allowed => Ok(ResourceActivity::Allowed),
         false if !active.is_empty() => Err(BackendError::ActiveWithoutTicket(active)),
-        // A start restores a missing attribute. An error would stop the service on all nodes.
-        is_granted if running || is_granted && is_allowed_somewhere => Ok(Activity::Lingering),
-        _ => Ok(Activity::Stopped),
+        // A missing node attribute is not an error, because an error would stop the service on all
+        // nodes. After `Lingering`, the next start restores the attribute.
+        is_granted if running || is_granted && is_allowed_somewhere => {
+            Ok(ResourceActivity::Lingering)
+        }
+        _ => Ok(ResourceActivity::Stopped),
     }
 }
 
@@ -166,8 +172,9 @@ pub(super) fn nodes_allowing_ticket(doc: &Document, ticket: &str) -> BTreeSet<St
 
 /// Makes the scheduler count a resource as active until its pending stop or demotion has ended.
 ///
-/// Pacemaker writes the pending entry over that of the start, without a call number. Read as
-/// Pacemaker reads it, the resource would count as stopped, and its ticket would be released.
+/// Pacemaker overwrites the history entry of the start with that of the pending operation, which
+/// has no call id. The scheduler would then count the resource as stopped, and its ticket would be
+/// released too early. The highest call id makes the pending entry the newest.
 pub(super) fn treat_pending_stops_as_active(doc: &mut Document) {
     let entries = doc.root().child("status").into_iter().flat_map(Element::descendants);
     let pending = entries.filter(|entry| {
@@ -350,7 +357,7 @@ mod tests {
 
     #[test]
     fn service_is_incomplete_while_critical_dependent_is_down() {
-        // `web` runs under the ticket, and `app` needs it.
+        // `web` depends on the ticket directly, and `app` only through its ordering after `web`.
         let state_with = |meta: &str, attributes: &str| {
             let order =
                 format!(r#"{WEB_TICKET_CONSTRAINT}<rsc_order id="then" first="web" then="app"/>"#);
@@ -447,9 +454,9 @@ mod tests {
             site_activity(&mut build_cib(WEB_TICKET_CONSTRAINT, status), "t", "n1", now).ok()
         };
         let attribute = r#"<nvpair id="x" name="tierce-t" value="yes"/>"#;
-        assert_eq!(activity(&node_status_xml(attribute, 0)), Some(Activity::Allowed));
-        assert_eq!(activity(&node_status_xml("", 0)), Some(Activity::Lingering));
-        assert_eq!(activity(&node_status_xml("", 7)), Some(Activity::Stopped));
+        assert_eq!(activity(&node_status_xml(attribute, 0)), Some(ResourceActivity::Allowed));
+        assert_eq!(activity(&node_status_xml("", 0)), Some(ResourceActivity::Lingering));
+        assert_eq!(activity(&node_status_xml("", 7)), Some(ResourceActivity::Stopped));
         assert_eq!(activity(&node_status_xml("", 0).replace(r#"granted="true""#, "")), None);
     }
 

@@ -1,7 +1,8 @@
-//! The resources that Pacemaker may start under tickets on this node.
+//! Tracks the resources that Pacemaker may start under tickets on this node.
 //!
-//! They are recorded before they may start, in case Pacemaker does not respond later. Their units
-//! are always bound to the tickets, and have permits only while this node allows those tickets.
+//! Each resource is recorded before it may start, so that it can be stopped even if Pacemaker stops
+//! responding. A resource that is a systemd unit also gets a drop-in, which lets it start only with
+//! a permit. The permit exists only while this node allows the unit's tickets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -10,7 +11,7 @@ use std::{fs, io};
 
 use tierce_api::finding::Finding;
 use tierce_cib::xml::Document;
-use tierce_cluster::findings::{UNCONTAINED_FAULT_PREFIX, node_reports};
+use tierce_cluster::findings::{UNCONTAINED_FAULT_PREFIX, node_attribute_reports};
 use tierce_config::Config;
 use tierce_executor::containment::Containment;
 use tierce_executor::record::{ResourceRecord, ResourceRecordStore, UnreadableRecord};
@@ -32,9 +33,11 @@ use crate::processes::executor_settings;
 pub(super) struct Dependents {
     settings: Settings,
     executor: OnceLock<Executor>,
-    /// The resources of agent.toml, which share the guard's registry with these.
+    /// The records of the resources from agent.toml. Pacemaker's units must not reuse their ids,
+    /// because both kinds share the guard's registry.
     config_records: ResourceRecordStore,
-    /// Contains an empty file for each ticket whose dependents were ever listed.
+    /// Contains an empty file for each ticket whose dependents have been read from the CIB at least
+    /// once.
     listed_tickets_dir: PathBuf,
     runtime_dir: PathBuf,
     /// The request time of the last applied CIB, used to discard older ones.
@@ -47,7 +50,8 @@ pub(super) struct Dependents {
 struct DependentListing {
     tickets: BTreeSet<String>,
     records: Vec<ResourceRecord>,
-    /// The values of this node's attributes [`UNCONTAINED_FAULT_PREFIX`], by resource.
+    /// Why a resource is not contained, by resource id, as this node has published it in the node
+    /// attributes that start with [`UNCONTAINED_FAULT_PREFIX`].
     uncontained_reports: BTreeMap<String, String>,
 }
 
@@ -124,20 +128,23 @@ impl Dependents {
         let store = executor.records();
         for record in &records {
             store.insert(record).map_err(BackendError::RecordNotWritten)?;
-            // A new unit needs its permit before its drop-in, because Pacemaker may be starting it.
+            // Write a new unit's start permit before the drop-in that requires the permit, because
+            // Pacemaker may be starting the unit right now.
             if self.may_start(record) {
                 executor.permit_unit_start(record)?;
             }
         }
         for old in store.list().0 {
-            // The supervisor waits for the stop of a deleted unit.
+            // Keep the record of a unit that was deleted from the CIB. `UnitSupervisor` removes it
+            // once the unit has stopped.
             let is_deleted = executor.is_systemd_unit(&old) && !configured.contains_key(&old.id);
             if !is_deleted && !records.iter().any(|new| is_same_resource_and_role(new, &old)) {
                 executor.adopt_resource(&ResourceRecord { tickets: Vec::new(), ..old.clone() })?;
                 store.remove(&old.id, old.promoted);
             }
         }
-        // The entries with tickets come last, and replace the others.
+        // Every configured agent is first listed without tickets. The entries with tickets come
+        // later, so they replace those in the map.
         let unbound = configured.values().map(|needs| (&needs.agent, Vec::new()));
         let units =
             unbound.chain(records.iter().map(|record| (&record.agent, record.tickets.clone())));
@@ -145,7 +152,7 @@ impl Dependents {
         let units = units.filter_map(|(agent, tickets)| {
             Some(ManagedUnit { agent: agent.parse().ok()?, tickets })
         });
-        let reports = node_reports(doc, UNCONTAINED_FAULT_PREFIX)
+        let reports = node_attribute_reports(doc, UNCONTAINED_FAULT_PREFIX)
             .into_iter()
             .filter(|report| report.node == node);
         let reports =
@@ -179,7 +186,9 @@ impl Dependents {
         (records, unreadable)
     }
 
-    /// If false, a lack of records proves nothing: Pacemaker may have run resources before Tierce.
+    /// Returns true if the ticket's dependents have been read from the CIB at least once. Until
+    /// then, having no records does not prove that nothing runs, because Pacemaker may have started
+    /// resources before Tierce was installed.
     pub(super) fn was_ever_listed(&self, ticket: &str) -> bool {
         self.listed_marker_path(ticket).exists()
     }
@@ -208,7 +217,8 @@ impl Dependents {
         self.supervise_units(records).await
     }
 
-    /// Ends the renewal of the permits. The stop of each unit then removes its permit.
+    /// Stops renewing the start permits of the ticket's units. Each permit is removed when its unit
+    /// is stopped.
     pub(super) fn withdraw_start_permission(&self, ticket: &str) {
         if let Err(error) = fs::remove_file(self.runtime_marker_path(ticket, "open"))
             && error.kind() != io::ErrorKind::NotFound
@@ -237,7 +247,8 @@ impl Dependents {
         for record in records {
             let (this, executor) = (self.clone(), self.executor()?.clone());
             tasks.spawn(async move {
-                // A unit that has left its ticket meanwhile must not get its rule again.
+                // Reread the record: a unit that has been detached from its ticket meanwhile must
+                // not be put under that ticket's lease again.
                 let may_start = || {
                     let current = executor.records().get(&record.id, false).ok().flatten();
                     this.may_start(&record) && current.is_some_and(|r| r.tickets == record.tickets)
@@ -256,7 +267,8 @@ fn is_same_resource_and_role(a: &ResourceRecord, b: &ResourceRecord) -> bool {
 /// The variable that tells a resource agent the name of its node.
 pub(super) const ON_NODE_PARAM: &str = "CRM_meta_on_node";
 
-/// Merges the lists of several tickets. Each list is in the order of its stops.
+/// Merges the stop operations of several tickets into one record per resource and role. The
+/// operations are in stop order, so `start_sequence` counts down.
 pub(super) fn to_resource_records(
     stops: &BTreeMap<String, Vec<StopOperation>>,
 ) -> Vec<ResourceRecord> {
@@ -324,7 +336,8 @@ impl UnitSupervisor {
         }
         for old in executor.records().list().0 {
             let is_deleted = || self.listing.borrow().records.iter().all(|new| new.id != old.id);
-            // With tickets, a probe that finds nothing ends the membership.
+            // Pass the tickets, so that a probe that finds the unit stopped also removes it from
+            // the guard's registry.
             let probe = ActionContext {
                 is_probe: true,
                 tickets: old.tickets.clone(),

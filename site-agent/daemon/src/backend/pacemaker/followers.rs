@@ -1,9 +1,9 @@
 //! The lease protocol between the active node of a Pacemaker site and its followers.
 //!
-//! The active node never pushes time, so a message that waited in a queue cannot extend a lease. A
-//! follower polls for the remaining time, and counts from when it sent the request (R16). The
-//! active node tracks each follower's deadlines. It reports a ticket as free only after they have
-//! passed, or after the followers have confirmed the stop.
+//! A follower polls for the remaining lease time, and counts that time from when it sent the
+//! request (R16). A delayed message therefore cannot extend a lease. The active node tracks the
+//! deadlines that it has given to each follower. It reports a ticket as stopped only when every
+//! follower has confirmed the stop or passed its deadline.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -70,7 +70,7 @@ struct FollowerState {
 
 /// The active node's side of the protocol, shared by the runner and the link.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Followers(Arc<Mutex<LeaseTable>>);
+pub(crate) struct FollowerLeases(Arc<Mutex<LeaseTable>>);
 
 #[derive(Debug, Default)]
 struct LeaseTable {
@@ -78,7 +78,7 @@ struct LeaseTable {
     followers: BTreeMap<String, FollowerState>,
 }
 
-impl Followers {
+impl FollowerLeases {
     /// Replaces the lease that later requests receive.
     pub(crate) fn publish_lease(
         &self,
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn ticket_is_free_after_follower_confirms_or_deadline_passes() {
-        let nodes = Followers::default();
+        let nodes = FollowerLeases::default();
         let held = || {
             vec![PublishedTicket {
                 id: TicketId(1),
@@ -215,6 +215,6 @@ mod tests {
 
     #[test]
     fn malformed_request_gets_empty_response() {
-        assert!(Followers::default().handle_encoded_request(b"{").is_empty());
+        assert!(FollowerLeases::default().handle_encoded_request(b"{").is_empty());
     }
 }

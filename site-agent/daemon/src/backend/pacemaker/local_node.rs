@@ -1,8 +1,8 @@
 //! Allows and stops a ticket's dependents on the local node of a Pacemaker cluster.
 //!
-//! Pacemaker starts no new operation while another is under way, even one of another service. A
-//! lease does not wait for that. So when half the time has passed, this node stops what is still
-//! active, using the same resource agents as Pacemaker.
+//! Pacemaker starts no new operation while another is under way, even one of another service, but
+//! the lease ends regardless. If Pacemaker has not finished after half of the stop time, this node
+//! therefore stops the remaining resources directly, with the same resource agents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -33,7 +33,8 @@ const CRM_EX_NOSUCH: i32 = 105;
 /// Records that this node has stopped the ticket's dependents without Pacemaker.
 const STOPPED_DIRECTLY_MARKER: &str = "ended";
 
-/// The node attribute is set last, so that systemd skips none of Pacemaker's starts.
+/// Lets Pacemaker run the ticket's dependents on this node. The node attribute triggers the starts,
+/// so it is set last: systemd would skip a unit that has no start permit yet.
 pub(super) async fn allow_dependents(
     dependents: &Arc<Dependents>,
     ticket: &str,
@@ -50,8 +51,8 @@ pub(super) async fn allow_dependents(
     };
     read_cluster_and_record_dependents(dependents, tickets, deadline).await?;
     dependents.permit_starts(ticket).await?;
-    // The failures that Pacemaker recorded after a direct stop would keep the service off this
-    // node.
+    // After a stop that bypassed Pacemaker, clear the failures that Pacemaker recorded for it. They
+    // would keep the service off this node.
     if fs::remove_file(dependents.runtime_marker_path(ticket, STOPPED_DIRECTLY_MARKER)).is_ok() {
         for record in dependents.records_for_ticket(ticket).0 {
             let deadline = Instant::now() + CLUSTER_REQUEST_TIMEOUT;
@@ -85,7 +86,8 @@ pub(super) async fn are_dependents_allowed(
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StopDeadlines {
-    /// After this time, the lease leaves no room to wait indefinitely for Pacemaker.
+    /// The time at which the lease requires the stop to begin. If it is before `give_up_at`,
+    /// resources that Pacemaker does not stop in time are stopped directly.
     pub(super) lease_stop_at: Instant,
     pub(super) give_up_at: Instant,
 }
@@ -103,7 +105,8 @@ pub(super) async fn stop_dependents(
     dependents.withdraw_start_permission(ticket);
     let (mut records, mut unreadable) = dependents.records_for_ticket(ticket);
     let is_unit = |record: &ResourceRecord| is_unit_under_pacemaker(&record.agent);
-    // Units are killed halfway, so their stops cannot wait until then.
+    // Pacemaker normally gets half of the time. With systemd units, the direct stop begins earlier,
+    // because units that still run at the halfway point are killed.
     let pacemaker_deadline =
         if records.iter().any(is_unit) { lease_stop_at.min(give_up_at) } else { after_fraction(2) };
 
@@ -120,7 +123,7 @@ pub(super) async fn stop_dependents(
             Err(_) => break,
         };
         (is_listed, is_idle) = (true, !stops.iter().any(|operation| operation.active));
-        // The CIB does not list a deleted unit.
+        // Keep the records of units that were deleted from the CIB, because they may still run.
         let listed = to_resource_records(&BTreeMap::from([(ticket.to_owned(), stops)]));
         records.retain(|old| is_unit(old) && listed.iter().all(|new| new.id != old.id));
         records.extend(listed);
@@ -133,7 +136,8 @@ pub(super) async fn stop_dependents(
     let active: Vec<_> = records.iter().filter(|record| record.active).cloned().collect();
     let still_active = || active.iter().map(|record| record.id.clone()).collect();
     if is_idle {
-        // Pacemaker's status does not cover a unit's sockets, leftover processes or a manual start.
+        // Pacemaker has stopped everything, but stop the units directly too. Pacemaker's status
+        // does not cover a unit's sockets, leftover processes or a manual start.
         records.retain(is_unit);
     } else if may_wait() {
         return Err(BackendError::StopPending(still_active()));
@@ -149,7 +153,9 @@ pub(super) async fn stop_dependents(
             tokio::select! {
                 biased;
                 result = withdrawal => withdrawn = Some(result),
-                () = sleep_until(after_fraction(2).max(Instant::now() + CLUSTER_POLL_INTERVAL)) => {}
+                () = sleep_until(
+                    after_fraction(2).max(Instant::now() + CLUSTER_POLL_INTERVAL)
+                ) => {}
             }
         }
     };
@@ -172,7 +178,8 @@ pub(super) async fn stop_dependents(
             tracing::warn!("cannot run crm_resource: {e}");
         }
     }
-    // If Pacemaker runs and has missed the withdrawal, it could start the resources again.
+    // Fail if a running Pacemaker has not deleted the node attribute, because it could start the
+    // resources again.
     match withdrawn.unwrap_or(Err(BackendError::CommandTimeout("attrd_updater"))) {
         Err(error) if is_idle || is_pacemaker_running() => Err(error),
         _ => Ok(()),
@@ -181,8 +188,9 @@ pub(super) async fn stop_dependents(
 
 /// Checks for Pacemaker's controller on this node. Returns true if in doubt.
 pub(super) fn is_pacemaker_running() -> bool {
-    // Any user can give a process this name, and a false match would make a stop fail.
-    // A lookup through NSS could wait for a directory server that the partition has cut off.
+    // Count only processes of root or hacluster, because any user can give a process the
+    // controller's name, and a false match would make a stop fail. Read /etc/passwd directly,
+    // because NSS could wait for a directory server that a partition has cut off.
     let passwd = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let entry = passwd.lines().find_map(|line| line.strip_prefix("hacluster:"));
     let cluster_uid = entry.and_then(|entry| entry.split(':').nth(1)?.parse::<u32>().ok());
@@ -190,7 +198,8 @@ pub(super) fn is_pacemaker_running() -> bool {
     processes::may_be_running("pacemaker-contr", is_trusted)
 }
 
-/// The probes that confirm the stop wait for the `withdrawal` of the node attribute.
+/// Stops the resources with their resource agents, and confirms the stop with probes. The probes
+/// first wait for `withdrawal`, the deletion of the node attribute that allows starts.
 async fn stop_without_pacemaker(
     dependents: &Dependents,
     records: Vec<ResourceRecord>,
@@ -204,13 +213,14 @@ async fn stop_without_pacemaker(
     }
     kill_running_starts(&records);
     let remaining = give_up_at.saturating_duration_since(Instant::now());
-    // The last attempt must end in time to give its reason.
+    // End before the caller's timeout, so that the caller gets the real cause of a failure.
     let deadline = give_up_at - remaining / 8;
     let mut stop =
         EmergencyStop::new(dependents.executor()?, deadline, BTreeMap::new(), unreadable);
     stop.stop_all(records.clone(), give_up_at - remaining / 2).await;
     withdrawal.await;
-    // Pacemaker could begin another start until the withdrawal.
+    // Kill again, because Pacemaker may have begun another start before the node attribute was
+    // deleted.
     kill_running_starts(&records);
     Ok(stop.confirm().await?)
 }
@@ -226,8 +236,8 @@ fn kill_running_starts(records: &[ResourceRecord]) {
     }
 }
 
-/// Clears the failures that Pacemaker records when a resource stops behind its back. They are the
-/// fault of neither the resource nor the node.
+/// Returns the `crm_resource` arguments that clear a resource's failures. Pacemaker records a
+/// failure when Tierce stops a resource directly, although nothing is broken.
 fn cleanup_arguments(record: &ResourceRecord) -> [&str; 5] {
     let node = record.params.get(ON_NODE_PARAM).map_or("", String::as_str);
     ["--cleanup", "--resource", &record.id, "--node", node]

@@ -1,14 +1,14 @@
 //! The backend for a site that runs Pacemaker.
 //!
-//! Pacemaker has tickets but no leases. A ticket stays granted for ever if its writer stops, and
-//! dependents start on nodes where nobody watches a lease. So every node of the cluster runs an
-//! agent. One of them acts for the site: it grants and revokes the cluster's tickets. The others
-//! follow it, and each asks it for the time that is left. Every agent lets dependents run on its
-//! node only while its guard knows their deadline.
+//! Pacemaker has tickets but no leases. A ticket stays granted for ever if the program that granted
+//! it dies, and the resources that depend on it (its *dependents*) can start on any node. Every
+//! node therefore runs an agent. The active agent grants and revokes the cluster's tickets. The
+//! other agents are followers, which poll it for the remaining lease time. Each agent lets
+//! dependents run on its node only while its guard knows their deadline.
 //!
-//! Reading order: `cib` (what Tierce adds to the CIB; no I/O), `local_node` (this node),
-//! `dependents` (its records and units), `followers` (the leases of the other nodes), this file
-//! (the cluster).
+//! Reading order: `cib` (what Tierce adds to the CIB; no I/O), `local_node` (allows and stops
+//! dependents on this node), `dependents` (records them and binds their systemd units), `followers`
+//! (the leases of the other nodes), and this file (cluster-wide operations).
 
 mod cib;
 mod dependents;
@@ -32,7 +32,7 @@ use tierce_cluster::observation::tickets::online_nodes;
 use tierce_config::Config;
 use tierce_remedy::Verb;
 use tierce_scheduler::{StopOperation, schedule};
-use tierce_sys::process::Runner;
+use tierce_sys::process::ProgramRunner;
 use tierce_trace::ReportArchive;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -40,10 +40,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 use local_node::StopDeadlines;
 
 use self::dependents::Dependents;
-use self::followers::Followers;
+use self::followers::FollowerLeases;
 use super::{
-    Activity, AgentRole, BackendError, Correction, DrainOutcome, ServiceState, SiteBackend,
-    SiteObservation, UnusedTicketPolicy,
+    AgentRole, BackendError, CorrectiveAction, DrainOutcome, ResourceActivity, ServiceState,
+    SiteBackend, SiteObservation, UnusedTicketPolicy,
 };
 use crate::backend::limits::{
     CLUSTER_IDLE_TIMEOUT, CLUSTER_POLL_INTERVAL, CLUSTER_REQUEST_TIMEOUT, FOLLOWER_JOIN_TIMEOUT,
@@ -56,7 +56,7 @@ use crate::clock;
 pub(super) struct Pacemaker {
     dependents: Arc<Dependents>,
     /// `None` if this node is a follower itself.
-    followers: Option<Followers>,
+    followers: Option<FollowerLeases>,
     /// This node's name in the last observation.
     node_name: Mutex<Option<String>>,
 }
@@ -114,8 +114,9 @@ impl SiteBackend for Pacemaker {
     async fn emergency_stop(&self, name: &str, timeout: Duration) -> Result<(), BackendError> {
         let deadline = Instant::now() + timeout;
         let revoke_by = Instant::now() + timeout / 4;
-        // The revocation only makes other nodes stop sooner, and their guards do not depend on it.
-        // So it must not use up the time in which this node's guard needs the result.
+        // The revocation only makes the other nodes stop sooner, because their guards act without
+        // it. It therefore runs in parallel with the local stop, and may delay the result for this
+        // node's guard by at most a quarter of the timeout.
         let mut revocation = std::pin::pin!(async {
             if self.is_active_agent() {
                 let _ = run_crm_ticket(name, &REVOKE_ARGS, deadline).await;
@@ -137,22 +138,25 @@ impl SiteBackend for Pacemaker {
         &self,
         name: &str,
         timeout: Duration,
-    ) -> Result<Activity, BackendError> {
+    ) -> Result<ResourceActivity, BackendError> {
         let deadline = Instant::now() + timeout;
         let activity = if self.is_active_agent() {
             let (name, node) = (name.to_owned(), local_node_name(deadline).await?);
             with_cib(deadline, move |doc| cib::site_activity(doc, &name, &node, current_moment()?))
                 .await
         } else if local_node::are_dependents_allowed(name, deadline).await? {
-            Ok(Activity::Allowed)
+            Ok(ResourceActivity::Allowed)
         } else if local_stop_operations(name, deadline).await?.iter().any(|stop| stop.active) {
-            Ok(Activity::Lingering)
+            Ok(ResourceActivity::Lingering)
         } else {
-            Ok(Activity::Stopped)
+            Ok(ResourceActivity::Stopped)
         };
-        // Only a start or a stop brings the attribute and the units' permits into line.
+        // If Pacemaker's node attribute and the units' start permits disagree, report `Lingering`.
+        // The runner then starts or stops the ticket, which makes them agree.
         Ok(match (activity?, self.dependents.are_starts_permitted(name)) {
-            (Activity::Allowed, false) | (Activity::Stopped, true) => Activity::Lingering,
+            (ResourceActivity::Allowed, false) | (ResourceActivity::Stopped, true) => {
+                ResourceActivity::Lingering
+            }
             (activity, _) => activity,
         })
     }
@@ -175,20 +179,20 @@ impl SiteBackend for Pacemaker {
         self.dependents.add_reconciler_targets(reconciler);
     }
 
-    fn correction_for_running_ticket(&self, state: &ServiceState) -> Option<Correction> {
+    fn correction_for_running_ticket(&self, state: &ServiceState) -> Option<CorrectiveAction> {
         if self.is_active_agent() {
             if let Some(reason) = &state.failure_reason {
-                return Some(Correction::GiveUp(reason.clone()));
+                return Some(CorrectiveAction::GiveUp(reason.clone()));
             }
             if !state.is_granted || state.is_standby {
-                return Some(Correction::Reprobe(Some(format!(
+                return Some(CorrectiveAction::Reprobe(Some(format!(
                     "somebody has revoked the ticket in Pacemaker by hand: it is granted again; \
                      `{}` stops the service at this site",
                     Verb::TicketsRevoke
                 ))));
             }
         }
-        (!state.may_run_locally).then_some(Correction::Reprobe(None))
+        (!state.may_run_locally).then_some(CorrectiveAction::Reprobe(None))
     }
 
     fn has_manual_grant(&self, state: &ServiceState) -> bool {
@@ -209,10 +213,10 @@ impl SiteBackend for Pacemaker {
 
     fn add_diagnostics(
         &self,
-        parcel: &mut ReportArchive,
+        archive: &mut ReportArchive,
         run: fn(&[&str]) -> Vec<u8>,
     ) -> Option<Vec<u8>> {
-        parcel.add_file("cluster.txt", run(&["crm_mon", "-1rnf"]));
+        archive.add_file("cluster.txt", run(&["crm_mon", "-1rnf"]));
         Some(run(&["cibadmin", "--query"]))
     }
 
@@ -222,7 +226,7 @@ impl SiteBackend for Pacemaker {
             .is_ok_and(|state| state.has_unmanaged_resource)
     }
 
-    fn followers(&self) -> Option<&Followers> {
+    fn followers(&self) -> Option<&FollowerLeases> {
         self.followers.as_ref()
     }
 
@@ -232,10 +236,10 @@ impl SiteBackend for Pacemaker {
 }
 
 impl Pacemaker {
-    pub(super) fn new(config: &Config, follows: bool) -> Self {
+    pub(super) fn new(config: &Config, is_follower: bool) -> Self {
         Self {
             dependents: Arc::new(Dependents::new(config)),
-            followers: (!follows).then(Followers::default),
+            followers: (!is_follower).then(FollowerLeases::default),
             node_name: Mutex::default(),
         }
     }
@@ -262,13 +266,14 @@ impl Pacemaker {
     async fn grant_and_wait(
         &self,
         lease: &HeldLease,
-        followers: &Followers,
+        followers: &FollowerLeases,
         deadline: Instant,
     ) -> Result<(), BackendError> {
         let name = lease.ticket.as_str();
         repair_constraints(&[name.to_owned()], false, deadline).await?;
         local_node::allow_dependents(&self.dependents, name, deadline).await?;
-        // Otherwise the service would start here, and move at once to the node that it prefers.
+        // Before the grant, wait briefly until the followers allow the ticket too. Otherwise the
+        // service would start here, and then move at once to the node that it prefers.
         let join_deadline = Instant::now() + FOLLOWER_JOIN_TIMEOUT;
         while Instant::now() < join_deadline {
             let name = name.to_owned();
@@ -309,7 +314,7 @@ impl Pacemaker {
     async fn release_and_wait(
         &self,
         lease: &HeldLease,
-        followers: &Followers,
+        followers: &FollowerLeases,
         deadline: Instant,
     ) -> Result<(), BackendError> {
         let name = lease.ticket.as_str();
@@ -336,8 +341,8 @@ const REVOKE_ARGS: [&str; 6] = ["--revoke", "--force", "-S", "standby", "-v", "f
 
 const STANDBY_ARGS: [&str; 5] = ["--force", "-S", "standby", "-v", "true"];
 
-/// A stop is skipped only if Pacemaker's term is known to be newer. An unreadable term must not
-/// delay it.
+/// Returns true if Pacemaker has the ticket under a newer term, in which case the caller skips its
+/// stop. Returns false if the term cannot be read, because that must not prevent a stop.
 async fn is_superseded(lease: &HeldLease, deadline: Instant) -> bool {
     let output = run_pacemaker_command(
         "crm_ticket",
@@ -376,15 +381,16 @@ async fn put_ticket_on_standby(lease: &HeldLease, deadline: Instant) -> Result<(
     Ok(())
 }
 
-/// Tries a clean stop for half of the time. After that, the `loss-policy` of each constraint
-/// applies.
+/// Puts the ticket on standby, so that its resources can stop cleanly in the first half of the
+/// remaining time. Then revokes it, which applies the `loss-policy` of each constraint to any
+/// resource that still runs.
 async fn revoke_ticket(lease: &HeldLease, deadline: Instant) -> Result<(), BackendError> {
     let name = lease.ticket.as_str();
     if is_superseded(lease, deadline).await {
         return Ok(());
     }
     let graceful_deadline = Instant::now() + (deadline - Instant::now()) / 2;
-    // A ticket that was never granted cannot be put on standby.
+    // A failure is tolerated, because a ticket that was never granted cannot be put on standby.
     let standby = run_crm_ticket(name, &STANDBY_ARGS, deadline).await;
     if standby.is_ok() && wait_until_stopped_everywhere(name, graceful_deadline).await.is_ok() {
         return run_crm_ticket(name, &REVOKE_ARGS, deadline).await;
@@ -491,11 +497,13 @@ async fn observe_and_repair(
     let mut observation =
         read_cluster_and_record_dependents(dependents, tickets.to_vec(), deadline).await?;
     if has_leftovers {
-        // Pacemaker starts the resource at once, and systemd would skip a unit that is still bound.
+        // Give the nodes time to unbind their units before the obsolete constraints are deleted.
+        // Pacemaker then starts those resources at once, and systemd would skip the start of a unit
+        // that is still bound to a ticket.
         sleep(UNIT_UNBIND_DELAY).await;
         repair_constraints(tickets, true, deadline + UNIT_UNBIND_DELAY).await?;
     }
-    // The first observation has only actions from before this agent started.
+    // The first observation is not logged, because its operations predate this agent.
     if is_active_agent && last.local_node.is_some() {
         log_changes(&last, &observation);
     }
@@ -545,7 +553,8 @@ async fn read_cluster_and_record_dependents(
     .await
 }
 
-/// Reads the CIB, and evaluates it on another thread. Planning must not delay lease renewals.
+/// Reads the CIB and evaluates it on another thread, so that a slow scheduler run does not delay
+/// lease renewals.
 async fn with_cib<T: Send + 'static>(
     deadline: Instant,
     evaluate: impl FnOnce(&mut Document) -> Result<T, BackendError> + Send + 'static,
@@ -575,7 +584,7 @@ async fn run_pacemaker_command(
 ) -> Result<String, BackendError> {
     let timeout =
         deadline.saturating_duration_since(Instant::now()).min(CLUSTER_REQUEST_TIMEOUT * 5);
-    let output = Runner::foreground(timeout).output(Command::new(program).args(args)).await;
+    let output = ProgramRunner::foreground(timeout).output(Command::new(program).args(args)).await;
     let output = output.map_err(|e| match e.kind() {
         ErrorKind::TimedOut => BackendError::CommandTimeout(program),
         _ => BackendError::CommandNotStarted(program, e),

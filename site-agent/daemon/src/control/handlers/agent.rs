@@ -1,4 +1,4 @@
-//! The requests that concern this agent's process.
+//! Handles requests to the agent process itself: dump the flight recorder, reload, and stop.
 
 use tierce_api::control::CommandSuccess;
 use tierce_remedy::{Tierce, remedy};

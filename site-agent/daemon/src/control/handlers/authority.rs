@@ -24,23 +24,25 @@ const INSPECT_HINT: Tierce<'_> = Tierce::Sites;
 
 impl RequestContext<'_> {
     pub(super) async fn handle_new_authority(&self) -> HandlerResult {
-        // The list of members must be the newest.
+        // Catch up with the ledger first, so that no recently admitted member is left out.
         let (index, _) = self.submit_command(Command::Read, None).await?;
         let text = self.replace_authority().await.map_err(|failed| *failed)?;
-        Ok(self.done_reply(text, index, None))
+        Ok(self.success_reply(text, index, None))
     }
 
-    /// Returns a summary. Nothing changes unless every member has accepted the offer.
+    /// Moves all members to a new certificate authority, and returns a summary for the operator.
+    /// Nothing changes unless every member agrees to the move.
     pub(super) async fn replace_authority(&self) -> Result<String, Box<ErrorView>> {
         let text = "moving all members to a new authority".to_owned();
         let _ = self.progress.send(Reply::Progress { text }).await;
-        // A client that hangs up must not leave the members with two authorities.
+        // Run in a separate task, so that a client that disconnects cannot cancel the move halfway
+        // and leave the members with two authorities.
         let moved = tokio::spawn(migrate_members(self.shared.clone())).await;
         moved.map_err(|e| not_started_error(&e.to_string()))?
     }
 }
 
-#[allow(clippy::unnecessary_box_returns)] // results carry it boxed
+#[allow(clippy::unnecessary_box_returns)] // the callers return `Box<ErrorView>`
 fn not_started_error(reason: &str) -> Box<ErrorView> {
     let message = format!("the move to a new authority did not begin: {reason}");
     let next = remedy!(
@@ -130,7 +132,7 @@ fn format_failures(failed: &[MemberFailure]) -> String {
     reasons.collect::<Vec<_>>().join("; ")
 }
 
-#[allow(clippy::unnecessary_box_returns)] // results carry it boxed
+#[allow(clippy::unnecessary_box_returns)] // the caller returns `Box<ErrorView>`
 fn partial_install_error(dir: &Path, failed: &[MemberFailure]) -> Box<ErrorView> {
     let message = format!("not all members have the new authority: {}", format_failures(failed));
     let effect =
@@ -145,7 +147,8 @@ fn partial_install_error(dir: &Path, failed: &[MemberFailure]) -> Box<ErrorView>
     Box::new(error_view(exit_code::ERROR, message, effect, INSPECT_HINT, next))
 }
 
-/// Also signs the certificate requests. The directory appears complete, or not at all.
+/// Creates the certificate authority in `dir`, and signs each member's certificate request. The
+/// directory is renamed into place, so it appears complete or not at all.
 fn create_authority(
     dir: &Path,
     tenant: &str,
@@ -153,7 +156,7 @@ fn create_authority(
     requests: &[Vec<u8>],
 ) -> Result<Vec<CertificateGrant>, Box<dyn std::error::Error>> {
     let staged = dir.with_extension("new");
-    let _ = fs::remove_dir_all(&staged); // left by a crash; nobody trusts it
+    let _ = fs::remove_dir_all(&staged); // a crash may have left an unused authority here
     let ca = Ca::init(&staged, &Tenant::new(tenant)?)?;
     let mut grants = Vec::new();
     for (MemberInfo { role, name, .. }, csr) in members.iter().zip(requests) {

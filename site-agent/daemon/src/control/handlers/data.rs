@@ -34,7 +34,8 @@ fn refusal_error(
 }
 
 impl RequestContext<'_> {
-    /// Records that a takeover by `to` may lose `amount`, if that is both necessary and sufficient.
+    /// Records that a takeover by `to` may lose up to `amount` of data (`None` means any amount).
+    /// Records nothing if the takeover is allowed already, and refuses an amount that is too small.
     pub(super) async fn accept_loss(
         &self,
         name: TicketName,
@@ -44,7 +45,7 @@ impl RequestContext<'_> {
         let (index, _) = self.submit_command(Command::Read, None).await?;
         let state = self.capture_state(EligibilityScope::None).await?;
         let ticket = state
-            .facts
+            .member_state
             .ticket(name.as_str())
             .ok_or_else(|| ticket_not_found_error(&state, name.as_str()))?;
         let grant = Tierce::TicketsGrant(&name, &to);
@@ -68,16 +69,19 @@ impl RequestContext<'_> {
                 next,
             ));
         }
-        let sites = state.facts.voting_sites();
+        let sites = state.member_state.voting_sites();
         let Err(reason) = ticket.takeover_loss_at_site(&to, &sites) else {
-            return Ok(self.done_reply(
+            return Ok(self.success_reply(
                 format!("{to} may take {name} over without accepting a loss"),
                 index,
                 None,
             ));
         };
         let message = format!("{to} may not take {name} over: {reason}");
-        match reason.loss_to_accept().filter(|_| state.facts.live_site_findings.contains_key(&to)) {
+        match reason
+            .loss_to_accept()
+            .filter(|_| state.member_state.live_site_findings.contains_key(&to))
+        {
             None => Err(refusal_error(
                 exit_code::NOT_NOW,
                 &name,
@@ -106,7 +110,9 @@ impl RequestContext<'_> {
         }
     }
 
-    /// Waits briefly for the first reports, as after a reload that has added the data section.
+    /// If the ticket's data has never had a primary, waits a bounded time until the copies' reports
+    /// allow a promotion at `to`. The reports may still be missing right after a reload has added
+    /// `[ticket.data]`.
     pub(super) async fn wait_for_copy_reports(&self, name: &TicketName, to: &MemberName) {
         let has_data =
             self.shared.config().ticket(name.as_str()).is_some_and(|ticket| ticket.data.is_some());
@@ -131,7 +137,7 @@ impl RequestContext<'_> {
             match obstacle.await.flatten() {
                 None => return,
                 Some(PromotionBlocker::NotRunning(CopyRole::Starting)) => {
-                    timeout = COPY_STARTUP_TIMEOUT
+                    timeout = COPY_STARTUP_TIMEOUT;
                 }
                 Some(_) => {}
             }
@@ -197,7 +203,8 @@ impl RequestContext<'_> {
     }
 }
 
-/// Rewinds or reseeds this machine's copy. `copies` are the tasks at a site of one machine.
+/// Rewinds or reseeds this machine's copy. `copies` holds the runner's copy tasks, which are used
+/// only at a single-machine site.
 pub(in crate::control) async fn rejoin_local_copy(
     backend: &dyn SiteBackend,
     config: &Config,

@@ -1,4 +1,5 @@
-//! Checks that keep commands safe when resources are uncontained (C5).
+//! Checks that keep operators' commands from running a service at two sites. They matter for
+//! resources that are not contained, and so may outlive a lease (C5).
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -39,8 +40,9 @@ impl RequestContext<'_> {
         .into())
     }
 
-    /// Waits briefly until the ledger shows what the probes after a reload have found, so that the
-    /// next grant sees it. The ledger shows a slower probe as a fault, too.
+    /// After a reload, waits briefly until the ledger lists the tickets whose resources run here
+    /// without a grant (strays), so that the next grant takes them into account. A timeout is safe,
+    /// because an unfinished probe is reported as such a fault too.
     pub(super) async fn wait_for_stray_reports(&self) {
         let deadline = Instant::now() + 3 * TICK_INTERVAL;
         while Instant::now() < deadline {
@@ -66,8 +68,9 @@ impl RequestContext<'_> {
         }
     }
 
-    /// Waits while a site other than `to` may run a resource without the free ticket, as after
-    /// the installation of its package. Refuses after `wait_ms`.
+    /// Delays the grant of a free ticket while one of its resources may be running at a site other
+    /// than `to`, for example because a package installation started it. Refuses the grant after
+    /// `wait_ms`.
     pub(super) async fn wait_for_strays_to_stop(
         &self,
         name: &TicketName,
@@ -79,8 +82,8 @@ impl RequestContext<'_> {
         loop {
             let (ticket, to) = (name.clone(), to.clone());
             let is_early = Instant::now() < reports_due;
-            // After a wait, `to` can no longer adopt its own stray resource, and is unfit while
-            // stopping it.
+            // A stray resource at `to` is ignored at first, because a prompt grant adopts it. After
+            // a wait, `to` has begun to stop it, so that stop must finish too.
             let has_waited = announced_at.is_some();
             let read = self.shared.member.inspect(move |member, _| {
                 let registry = member.registry()?;

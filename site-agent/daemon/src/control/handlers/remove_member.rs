@@ -26,7 +26,8 @@ impl RequestContext<'_> {
         let removed: Name =
             member.parse().map_err(|e: IdentityError| usage_error(e.to_string()))?;
         if member == self.shared.member_name.as_str() {
-            // This site would never learn the outcome, and its certificates would stay valid.
+            // A site that removed itself would never learn the outcome, and its certificates would
+            // stay valid.
             return Err(RequestError::from(error_view(
                 exit_code::NOT_NOW,
                 format!("{member} is this site: a site cannot remove itself"),
@@ -66,7 +67,7 @@ impl RequestContext<'_> {
                 Tierce::PkiRevoke(&"DIR", &member)
             ));
         }
-        Ok(self.done_reply(messages.join("; "), index, None))
+        Ok(self.success_reply(messages.join("; "), index, None))
     }
 
     /// A connected site counts as the authority if it serves a revocation list.
@@ -92,13 +93,15 @@ impl RequestContext<'_> {
         tasks.join_all().await.into_iter().flatten().collect()
     }
 
-    /// Waits until the connected members know that the entry is committed, and names the others.
+    /// Waits until the connected members know that the entry at `index` is committed. Returns a
+    /// text for the operator that names each member that has not confirmed it.
     async fn wait_for_confirmations(&self, index: LogIndex) -> Result<String, RequestError> {
         let text = "waiting until the other members know of the removal".to_owned();
         let _ = self.progress.send(Reply::Progress { text }).await;
         let deadline = Instant::now() + MEMBER_RESPONSE_TIMEOUT;
         loop {
-            let _ = self.shared.member.try_send_input(Input::RequestHellos); // if busy, the next iteration retries
+            // If the member's queue is full, the next iteration retries.
+            let _ = self.shared.member.try_send_input(Input::RequestHellos);
             sleep(CONFIRMATION_POLL_INTERVAL).await;
             let read = self.shared.member.inspect(move |m, _| unconfirmed_members(m, index));
             let unconfirmed = read.await.ok_or_else(response::member_stopped_error)?;

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::{HandlerResult, RequestContext};
 use crate::authority::update_revocation_list;
 use crate::control::response::{self, error_view, exit_code, inspect_hint};
-use crate::control::wait::Goal;
+use crate::control::wait::CommandGoal;
 use crate::limits::MAX_CLIENT_WAIT;
 use crate::runner::RunPhase;
 
@@ -21,7 +21,8 @@ impl RequestContext<'_> {
     pub(super) async fn go_alone(&self, unsigned: bool) -> HandlerResult {
         let (local_site, config) = (self.shared.member_name.clone(), self.shared.config());
         let (dir, pki) = (config.ca_dir.clone(), config.pki_dir());
-        // Do the fallible steps first, because the new generation cannot be undone.
+        // Open the certificate authority first, because that can fail, and going alone cannot be
+        // undone.
         let opened = self.run_blocking(move || {
             let dir = dir.ok_or_else(|| "its folder is not at this site".to_owned())?;
             let ca = Ca::open(&dir).and_then(|ca| ca.publish_crl(&pki).map(|_| ca));
@@ -72,9 +73,10 @@ impl RequestContext<'_> {
             }
             text.push_str("; the certificates of the old members are revoked");
         }
-        // A read is answered once the new generation is on disk.
+        // The read completes only when the new generation is on disk, so success is not reported
+        // before it is durable.
         self.submit_command(Command::Read, None).await?;
-        Ok(self.done_reply(text, index, None))
+        Ok(self.success_reply(text, index, None))
     }
 
     pub(super) async fn force_grant(&self, name: TicketName, wait_ms: u64) -> HandlerResult {
@@ -84,7 +86,7 @@ impl RequestContext<'_> {
             .raise_alarm(format!("an operator has forced {name} to this site without a majority"));
         self.wait_for_goal(
             &name,
-            Goal::Running { site: self.shared.member_name.clone(), index },
+            CommandGoal::Running { site: self.shared.member_name.clone(), index },
             wait_ms,
         )
         .await
@@ -99,7 +101,7 @@ impl RequestContext<'_> {
             let runs = self.shared.runner.view().await.tickets;
             let Some(run) = runs.get(ticket).filter(|run| run.phase != RunPhase::Stopped) else {
                 let text = format!("{name} has stopped here; the next majority records the revoke");
-                return Ok(self.done_reply(text, index, None));
+                return Ok(self.success_reply(text, index, None));
             };
             if self.started_at.elapsed() >= Duration::from_millis(wait_ms).min(MAX_CLIENT_WAIT) {
                 let message = format!("{name} has not stopped yet ({})", run.phase);

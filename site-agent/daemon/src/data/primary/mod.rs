@@ -1,11 +1,13 @@
-//! The resource agent `ocf:tierce:primary`: the primary of a ticket's data on a node of a site.
+//! The resource agent `ocf:tierce:primary`, which makes a node's copy the primary of a ticket's
+//! data.
 //!
-//! It is this program under the name `primary`. A start promotes the node's copy, and a stop
-//! demotes it. The node's agent runs the copy as a standby at all other times.
+//! The resource agent is the `tierce-agent` binary, invoked under the name `primary`. A start
+//! promotes the node's copy, and a stop demotes it. At all other times, the node's agent daemon
+//! runs the copy as a standby.
 //!
-//! A start needs that agent, because the ledger must allow the promotion. A stop needs only the
-//! file that the start has written. The monitor fails if the agent stays unreachable, because
-//! commits would wait for ever for a lost standby.
+//! A start needs the daemon, because the ledger must allow the promotion. A stop needs only the
+//! state file that the start has written. The monitor fails if the daemon stays unreachable: only
+//! the daemon can drop a lost synchronous standby, for which commits would otherwise wait for ever.
 
 pub(crate) mod request;
 
@@ -16,7 +18,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tierce_cluster::commands::SOCKET_ENV_VAR;
 use tierce_config::Config;
-use tierce_executor::file_lock;
+use tierce_executor::lock_with_timeout;
 use tierce_sys::fs::AtomicWrite;
 use tierce_ticket::data::CopyRole;
 use tokio::time::timeout;
@@ -28,7 +30,9 @@ use crate::limits::{
     AGENT_PING_TIMEOUT, AGENT_RESTART_TIMEOUT, AGENT_UNRESPONSIVE_TIMEOUT, COPY_FAST_POLL_INTERVAL,
     DEMOTE_LOCK_TIMEOUT, DRIVER_ACTION_TIMEOUT, STORE_ELECTION_TIMEOUT,
 };
-pub use tierce_cluster::observation::primary::{AGENT_TYPE, copy_score_attribute, count_by_ticket};
+pub use tierce_cluster::observation::primary::{
+    AGENT_TYPE, copy_score_attribute, count_primaries_by_ticket,
+};
 
 const META_DATA: &str = r#"<?xml version="1.0"?>
 <resource-agent name="primary" version="1.0">
@@ -71,7 +75,7 @@ enum PrimaryError {
     #[error("{0}: {1}")]
     File(PathBuf, std::io::Error),
     #[error(transparent)]
-    Agent(#[from] request::AgentError),
+    Agent(#[from] request::AgentCallError),
     #[error(transparent)]
     Driver(#[from] super::DriverError),
 }
@@ -90,7 +94,8 @@ pub(crate) struct Promotion {
     pub(crate) elected: bool,
     pub(crate) driver: DataDriver,
     pub(crate) stop_budget: Duration,
-    /// The time for a demotion while the lease is renewed.
+    /// The time limit for a demotion while the lease is still being renewed. Otherwise
+    /// `stop_budget` applies.
     pub(crate) stop_timeout: Duration,
 }
 
@@ -229,7 +234,8 @@ async fn run_action(action: &str) -> Result<u8, PrimaryError> {
     }
 }
 
-/// A copy that somebody has promoted by hand does not count. The node's agent demotes it (D3).
+/// Returns true only if this resource agent promoted the copy. A copy that was promoted by hand
+/// does not count, and the node's agent demotes it (D3).
 async fn is_running_as_primary(
     files: &PrimaryFiles,
     time_limit: Duration,
@@ -268,7 +274,8 @@ async fn ping_agent(socket: &Path, files: &PrimaryFiles, time_limit: Duration) -
     responded
 }
 
-/// One monitor waits only briefly, because a stop may be waiting for it.
+/// Fails once the node's agent has been silent for `AGENT_UNRESPONSIVE_TIMEOUT`, measured across
+/// monitor runs. Each run waits only briefly, because a stop may be queued behind it.
 async fn check_agent(socket: &Path, files: &PrimaryFiles) -> Result<(), PrimaryError> {
     let responded = ping_agent(socket, files, AGENT_PING_TIMEOUT).await;
     if responded || files.agent_unresponsive_timer.elapsed_or_start() < AGENT_UNRESPONSIVE_TIMEOUT {
@@ -313,13 +320,14 @@ async fn stop_primary(
         lock_with_timeout(&files.lock, DEMOTE_LOCK_TIMEOUT.min(promotion.stop_budget / 4)).await;
     let Promotion { driver, stop_budget, stop_timeout, .. } = promotion;
     let has_lease = driver.replica().is_some_and(|r| r.load_member().is_some() && !r.is_muted());
-    // The driver's last resort must come before the operation's timeout, which fences the node.
+    // Give the driver less time than the stop operation has, so that it can still kill the server.
+    // A stop that times out gets the node fenced.
     let time_limit =
         if has_lease { stop_timeout.min(time_limit * 9 / 10) } else { stop_budget.min(time_limit) };
     driver.demote(time_limit, stop_budget).await?;
-    let _ = std::fs::remove_file(&files.promotion); // the guard's stop may have come first
+    let _ = std::fs::remove_file(&files.promotion); // the guard may have removed it already
     drop(lock);
-    // The next primary waits for the final position.
+    // Have the agent report the final position at once, because the next primary waits for it.
     let _ = timeout(COPY_FAST_POLL_INTERVAL, call_agent(socket, ReportDemoted(ticket.to_owned())))
         .await;
     Ok(())

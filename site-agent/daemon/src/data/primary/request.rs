@@ -20,7 +20,8 @@ tierce_rpc::protocol! {
     RejoinCopy => String,
 }
 
-/// Asks for permission to promote this ticket's copy. Its task waits until the connection ends.
+/// Asks for permission to promote the copy of the named ticket. The copy's task then pauses until
+/// the client closes the connection.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Promote(pub(crate) String);
 
@@ -59,35 +60,37 @@ impl From<CopyError> for Refusal {
 }
 
 #[derive(Debug, Error)]
-pub(crate) enum AgentError {
+pub(crate) enum AgentCallError {
     #[error("the agent of this node does not answer: {0}")]
     Unreachable(CallError<Refusal>),
     #[error(transparent)]
     Refused(Refusal),
 }
 
-/// `socket` is the socket of the node process.
+/// Returns the socket on which the agent serves copy requests. It lies next to `socket`, the
+/// control socket of the node process.
 pub(crate) fn copy_socket_path(socket: &Path) -> PathBuf {
     socket.with_extension("copies")
 }
 
-/// Calls the agent on this node, which may be restarting. `socket` is that of the node process.
-/// Returns the response and the open connection.
+/// Calls the agent on this node, and retries the connection in case the agent is restarting.
+/// `socket` is the control socket of the node process. Also returns the connection, because a
+/// promotion permit lasts only while it is open.
 pub(crate) async fn call_agent<C: Call<Error = Refusal>>(
     socket: &Path,
     call: C,
-) -> Result<(C::Response, Client), AgentError> {
+) -> Result<(C::Response, Client), AgentCallError> {
     let deadline = Instant::now() + AGENT_RESTART_TIMEOUT;
     let mut client = loop {
         match Client::connect(&copy_socket_path(socket)).await {
             Ok(client) => break client,
             Err(_) if Instant::now() < deadline => sleep(RECONNECT_DELAY).await,
-            Err(e) => return Err(AgentError::Unreachable(CallError::NotSent(e))),
+            Err(e) => return Err(AgentCallError::Unreachable(CallError::NotSent(e))),
         }
     };
     match client.call(call).await {
         Ok(response) => Ok((response, client)),
-        Err(CallError::Refused(refusal)) => Err(AgentError::Refused(refusal)),
-        Err(error) => Err(AgentError::Unreachable(error)),
+        Err(CallError::Refused(refusal)) => Err(AgentCallError::Refused(refusal)),
+        Err(error) => Err(AgentCallError::Unreachable(error)),
     }
 }

@@ -1,8 +1,9 @@
 //! The disk format. Decoding never panics or allocates.
 //!
-//! Sector 0 is the header. Slot *n* is sector 2*n* + 1, and its mailbox is the next one. sbd uses
-//! the first 65 bytes of both. Tierce's extension starts at byte 128 with `TIERCE01`, and ends with
-//! a CRC-32C. All numbers are big-endian.
+//! Sector 0 is the header. Slot *n* is sector 2*n* + 1, and its mailbox is the next sector.
+//! ClusterLabs sbd uses only the first 65 bytes of a slot or a mailbox. Tierce adds an extension to
+//! both, which starts at byte 128 with `TIERCE01` and ends with a CRC-32C. All numbers are
+//! big-endian.
 
 use std::fmt;
 use std::str::FromStr;
@@ -58,7 +59,8 @@ fn detect_foreign_format(bytes: &[u8]) -> Option<&'static str> {
 pub enum DiskFault {
     #[error("it has no SBD header; check the path, or create one: {}", Tierce::SbdCreate)]
     NoHeader,
-    /// The disk has another format. Some formats leave an old SBD header in place.
+    /// The disk has the signature of another format. This takes precedence over a valid SBD header,
+    /// because some formatting tools leave the first sector as it is.
     #[error("it has {0}, so it may be the wrong disk; check the path")]
     ForeignData(&'static str),
     /// Includes headers of version 2.0, which have no UUID.
@@ -74,9 +76,9 @@ pub enum DiskFault {
         .configured.as_secs(), .required.as_secs_f32(), Tierce::SbdCreateWatchdog(&"TIME")
     )]
     MsgwaitTooShort {
-        /// From the header.
+        /// The `msgwait` in the disk's header.
         configured: Duration,
-        /// The node's `silent_wait`.
+        /// The longest time that the node's reset can take (`SbdTimeouts::wait_for_silent_victim`).
         required: Duration,
     },
     /// Holds the `errno` of the failed read or write.
@@ -92,18 +94,20 @@ pub enum DiskFault {
     /// The slot has a recent heartbeat from another boot.
     #[error("another machine uses this node's slot; give each site disks of its own")]
     SlotInUse,
-    /// A slot names another site.
+    /// A heartbeat on the disk carries the hash of another site's name.
     #[error("another site has used it; give each site disks of its own: {}", Tierce::SbdCreate)]
     UsedByOtherSite,
-    /// The sender cannot tell the disk from a copy, or from a disk of another site.
+    /// The victim was never seen writing to this disk, so the sender cannot rule out that it is a
+    /// copy or belongs to another site.
     #[error("the node was not seen writing to it, so it may be a copy or the wrong disk")]
     Unverified,
     #[error("all its slots are in use; create it again: {}", Tierce::SbdCreate)]
     NoFreeSlot,
-    /// The mailbox has a pill from before the receiver started.
+    /// The mailbox holds a message that may predate this boot and is not cleared yet. Also reported
+    /// while it holds a pill for this boot.
     #[error("its mailbox has an old message that cannot be cleared")]
     StaleMessage,
-    /// Another path of the list leads to the same disk, or to a copy of it.
+    /// Another configured path leads to the same disk, or to a copy of it.
     #[error("it has the same UUID as another disk of the list; name each disk once")]
     DuplicateUuid,
 }
@@ -176,7 +180,7 @@ impl SiteHash {
         Self(crc32c::crc32c(name.as_bytes()))
     }
 
-    /// An unknown site conflicts with no other.
+    /// Two hashes conflict only if they differ and both sites are known (not zero).
     fn conflicts_with(self, other: Self) -> bool {
         self.0 != 0 && other.0 != 0 && self != other
     }
@@ -195,7 +199,7 @@ pub struct Header {
     pub allocate_timeout: Duration,
     /// sbd reads its mailbox this often.
     pub poll_interval: Duration,
-    /// sbd's sender treats a node as dead this long after the pill.
+    /// ClusterLabs sbd treats a node as dead this long after it has written a poison pill for it.
     pub msgwait: Duration,
 }
 
@@ -220,14 +224,14 @@ impl Header {
         })
     }
 
-    /// A peer that runs sbd treats this node as dead after `msgwait`, so `msgwait` must cover the
-    /// node's worst case.
+    /// A peer that runs ClusterLabs sbd treats this node as dead `msgwait` after writing a pill. So
+    /// `msgwait` must cover the longest time that this node's reset can take.
     ///
     /// # Errors
     ///
-    /// Returns `MsgwaitTooShort` if `msgwait` is less than the node's `silent_wait`.
+    /// Returns `MsgwaitTooShort` if `msgwait` is less than the node's `wait_for_silent_victim`.
     pub fn check_msgwait(&self, timeouts: SbdTimeouts) -> Result<(), DiskFault> {
-        let (configured, required) = (self.msgwait, timeouts.silent_wait());
+        let (configured, required) = (self.msgwait, timeouts.wait_for_silent_victim());
         if configured < required {
             Err(DiskFault::MsgwaitTooShort { configured, required })
         } else {
@@ -285,7 +289,7 @@ pub struct Heartbeat {
     /// The boot that used this slot before. A sender takes it as evidence that this earlier boot
     /// has ended.
     pub previous_boot_id: Uuid,
-    /// Makes successive heartbeats differ.
+    /// Changes with every heartbeat, so that a reader can tell that the node is still running.
     pub uptime_ns: u64,
     pub state: WatchdogState,
     pub timeouts: SbdTimeouts,
@@ -301,7 +305,7 @@ pub struct Heartbeat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slot {
     pub name: SlotName,
-    /// `None`: the node runs sbd, or has never started.
+    /// `None` if the node runs ClusterLabs sbd, or has not written a heartbeat yet.
     pub heartbeat: Option<Heartbeat>,
 }
 
@@ -365,11 +369,11 @@ impl Slot {
 /// The discriminants are sbd's on-disk values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MailboxCommand {
-    /// Clear this message, to show that the receiver runs.
+    /// Asks the receiver to clear the message, which shows that the receiver is running.
     Test = 1,
     Reset = 2,
     Off = 3,
-    /// End the receiver, and stop the watchdog.
+    /// Asks the receiver to stop the watchdog and exit.
     Exit = 4,
     /// Crash the kernel, so that it writes a dump.
     Crashdump = 5,
@@ -400,9 +404,11 @@ impl MailboxCommand {
 pub struct Message {
     pub command: MailboxCommand,
     pub from: SlotName,
-    /// Differs for each write, so an equal message was never replaced in between. sbd writes none.
+    /// Unique per write. If two reads show the same nonce, the message stayed in the mailbox for
+    /// the whole time between them. ClusterLabs sbd writes no nonce.
     pub nonce: Option<Uuid>,
-    /// Other boots of the node ignore the message. `None` addresses any boot.
+    /// The boot of the node that must obey the message. Other boots ignore it. With `None`, a
+    /// receiver obeys only if it has seen the mailbox empty before.
     pub target_boot_id: Option<Uuid>,
 }
 
@@ -448,7 +454,8 @@ impl SectorWrite {
     }
 }
 
-/// Counts from the start of the disk. For an unknown slot, returns `TOTAL_SECTORS`.
+/// Returns how many sectors to read from the start of the disk to include the mailbox of slot
+/// `index`. For `None`, returns `TOTAL_SECTORS`.
 pub fn sectors_through_mailbox(index: Option<usize>) -> usize {
     index.map_or(TOTAL_SECTORS, |index| 3 + 2 * index)
 }

@@ -17,9 +17,9 @@ use super::timeouts::SLOT_TAKEOVER_DELAY;
 pub struct ReadOutcome {
     /// The disk's UUID, if the mailbox was read and had no pill for this boot.
     pub health: Result<Uuid, DiskFault>,
-    /// Messages that address another boot, or may do so, are filtered out.
+    /// The message in the mailbox, but only if it is certainly meant for the current boot.
     pub message: Option<Message>,
-    /// Claims a slot, or clears the mailbox.
+    /// A sector that the caller must write, either to claim a slot or to clear the mailbox.
     pub write: Option<SectorWrite>,
 }
 
@@ -51,9 +51,11 @@ pub struct MailboxReceiver {
     location: SlotLocation,
     /// Set while the node's slot holds the heartbeat of another boot that did not stop cleanly.
     foreign_heartbeat: Option<ObservedHeartbeat>,
-    /// Once set, a message without a boot id cannot be left over from an earlier boot.
+    /// A message without a boot id is obeyed only once this is set, because until then it could be
+    /// left over from an earlier boot.
     has_seen_empty_mailbox: bool,
-    /// The last read showed this node's slot. Without that, a write could destroy foreign data.
+    /// Whether the last read showed this node's slot. If not, no heartbeat is written, because the
+    /// disk may hold other data by now.
     is_slot_confirmed: bool,
 }
 
@@ -72,7 +74,7 @@ impl MailboxReceiver {
         }
     }
 
-    /// Once the slot is known, reads stop at its mailbox.
+    /// Covers all slots until the node's own slot is found, and from then on ends with its mailbox.
     pub fn sectors_to_read(&self) -> usize {
         sectors_through_mailbox(self.slot_index())
     }
@@ -101,8 +103,8 @@ impl MailboxReceiver {
         match image.check_site(self.site).and(image.find_slot(self.name)) {
             Ok((_, slot)) if self.detect_slot_conflict(now, &slot) => failed(DiskFault::SlotInUse),
             Ok((index, slot)) => self.process_mailbox(&image, index, &slot),
-            // This read ended at the known slot. The next one covers all slots, in case the node
-            // has another.
+            // This read covered the disk only up to the remembered slot. Forget that slot, so that
+            // the next read searches all slots before a new one is claimed.
             Err(fault) if self.slot_index().is_some() => {
                 self.location = SlotLocation::Unknown;
                 failed(fault)
@@ -123,8 +125,9 @@ impl MailboxReceiver {
         }
     }
 
-    /// Returns `true` if another machine with this name may still write to the slot. Taking the
-    /// slot would tell every sender that the other machine's boot has ended.
+    /// Returns `true` if another machine with the same node name may still write to the slot. This
+    /// node must not take the slot then, because senders would conclude that the other machine has
+    /// rebooted.
     fn detect_slot_conflict(&mut self, now: Duration, slot: &Slot) -> bool {
         let heartbeat = slot.heartbeat.filter(|heartbeat| {
             heartbeat.boot_id != self.boot_id && heartbeat.state != WatchdogState::Stopped
@@ -168,14 +171,15 @@ impl MailboxReceiver {
                 write: clear,
             }
         } else {
-            // The message may be a pill for the previous boot or for this one, so this read allows
-            // no pet.
+            // The message has no boot id, so it may be a pill for the previous boot or for this
+            // one. Clear it without obeying it, but do not let this read justify petting the
+            // watchdog.
             ReadOutcome { health: Err(DiskFault::StaleMessage), message: None, write: clear }
         }
     }
 
-    /// Fills in the boot ids and the site. Returns `None` unless the last read confirmed the node's
-    /// slot.
+    /// Returns the write that publishes `heartbeat`, with the boot ids and the site filled in.
+    /// Returns `None` unless the last read confirmed the node's slot.
     pub fn prepare_heartbeat(&self, heartbeat: Heartbeat) -> Option<SectorWrite> {
         let heartbeat = Some(Heartbeat {
             boot_id: self.boot_id,

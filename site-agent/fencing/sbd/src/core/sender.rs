@@ -25,7 +25,8 @@ pub struct PillRequest {
     pub command: MailboxCommand,
     /// The victim's boot that has to end. `None` accepts whichever boot the disks show.
     pub boot_id: Option<Uuid>,
-    /// The victim stays outside the sender's quorate ring for as long as the sender runs.
+    /// The caller guarantees that the victim stays outside the quorate ring while the sender runs.
+    /// The victim then cannot keep petting its watchdog on the strength of quorum.
     pub is_isolated: bool,
     /// The operator guarantees that the victim has a watchdog which fires in time.
     pub assume_watchdog: bool,
@@ -38,8 +39,8 @@ pub struct PillRequest {
 pub enum PillEvidence {
     /// The victim has acknowledged the pill, and its watchdog timeout has passed since.
     Acknowledged,
-    /// The victim was armed, and the pill stayed in its mailbox for longer than the victim can
-    /// survive without reading it.
+    /// The victim's watchdog was running, and the pill stayed in the mailbox for longer than the
+    /// victim can survive without reading an empty mailbox.
     SilenceElapsed,
     /// A later boot has the victim's slot.
     Rebooted,
@@ -47,7 +48,8 @@ pub enum PillEvidence {
     MsgwaitElapsed,
 }
 
-/// All cases but the last three are detected before a pill is written.
+/// Why the victim's reset is not proved. Only `Undelivered`, `UnverifiedDisks` and `Unacknowledged`
+/// can occur after a pill was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum NoProofReason {
     #[error("too few disks have a usable slot for the node")]
@@ -57,13 +59,14 @@ pub enum NoProofReason {
     Unarmed(WatchdogState),
     #[error("the disks show an earlier boot of the node; it does not use these disks now")]
     BootMismatch,
-    /// The slot lacks Tierce's extension.
+    /// The slot has no Tierce heartbeat, so it does not show whether a watchdog is running.
     #[error(
         "the node's slot does not say whether a receiver runs; if the node runs sbd with a \
          watchdog, set assume_watchdog=1"
     )]
     NoHeartbeat,
-    /// The watchdog might not fire.
+    /// A software or virtual watchdog pauses together with its machine, so it might not fire in
+    /// time.
     #[error(
         "the node has a software watchdog or is a virtual machine, so it could pause and go on; \
          if you rule that out, set assume_watchdog=1"
@@ -84,12 +87,13 @@ pub enum NoProofReason {
     /// The victim is silent only on disks that may be copies.
     #[error("the node is silent, but it was not seen writing to these disks while it was a member")]
     UnverifiedDisks,
-    /// The victim neither answers nor is known to have lost its quorum.
+    /// The pill is delivered, but the victim has not acknowledged it. Its silence proves nothing,
+    /// because it was too short or the victim may still have quorum.
     #[error("the node has not answered the pill, and it may still be running")]
     Unacknowledged,
 }
 
-/// The victim's receiver, once enough disks agree on it.
+/// The SBD implementation that the victim runs, as shown by a write quorum of its disks.
 #[derive(Clone, Copy, Debug)]
 enum VictimReceiver {
     Tierce(Heartbeat),
@@ -116,7 +120,8 @@ pub struct PillSender {
     observations: Vec<Option<DiskObservation>>,
     faults: Vec<Option<DiskFault>>,
     target: Option<VictimReceiver>,
-    /// Set when a heartbeat shows `Resetting`, and advanced by each later heartbeat of that boot.
+    /// The start of the wait for the victim's watchdog. It is set when a heartbeat shows
+    /// `Resetting`, and moves forward with each later heartbeat of the same boot.
     acknowledged_at: Option<Duration>,
     has_rebooted: bool,
     last_nonce: Uuid,
@@ -139,7 +144,7 @@ impl PillSender {
         }
     }
 
-    /// Once the victim's slot is known, reads stop at its mailbox.
+    /// Covers all slots until the victim's slot is found, and from then on ends with its mailbox.
     pub fn sectors_to_read(&self, disk: usize) -> usize {
         sectors_through_mailbox(self.observations[disk].map(|observation| observation.slot_index))
     }
@@ -173,8 +178,8 @@ impl PillSender {
         if let (Some(heartbeat), Some(boot_id)) =
             (observation.slot.heartbeat, self.victim_boot_id())
         {
-            // A victim that is still in the ring is running, even if another machine with its name
-            // has taken the slot.
+            // A new boot in the slot could also be another machine with the same name. So it proves
+            // a reboot only if the victim cannot stay alive through its ring's quorum.
             self.has_rebooted |= heartbeat.previous_boot_id == boot_id
                 && (self.request.is_isolated || !heartbeat.pets_on_quorum);
             // A machine that still writes has not been reset, so each new heartbeat restarts the
@@ -187,7 +192,7 @@ impl PillSender {
         }
         let needs_no_pill =
             self.has_rebooted || self.acknowledged_at.is_some() || self.has_pill(&observation);
-        if needs_no_pill || !self.is_target(&observation) {
+        if needs_no_pill || !self.shows_target_receiver(&observation) {
             return None;
         }
         self.last_nonce.0 = self.last_nonce.0.wrapping_add(1).max(1);
@@ -247,7 +252,8 @@ impl PillSender {
         self.observations.iter().flatten()
     }
 
-    /// Finds the receiver that enough disks show, and checks that it can give a proof.
+    /// Determines from a write quorum of disks which receiver the victim runs. Fails if that
+    /// receiver's watchdog cannot be relied on.
     fn identify_target(&self) -> Result<VictimReceiver, NoProofReason> {
         let heartbeats =
             || self.observations().filter_map(|observation| observation.slot.heartbeat);
@@ -294,7 +300,7 @@ impl PillSender {
         }
     }
 
-    fn is_target(&self, observation: &DiskObservation) -> bool {
+    fn shows_target_receiver(&self, observation: &DiskObservation) -> bool {
         match (self.target, observation.slot.heartbeat) {
             (Some(VictimReceiver::Tierce(target)), Some(heartbeat)) => {
                 heartbeat.boot_id == target.boot_id && is_armed(&heartbeat)
@@ -304,12 +310,13 @@ impl PillSender {
         }
     }
 
-    /// Another sender's pill counts too. Otherwise two senders would overwrite each other for ever.
+    /// Also accepts a pill from another sender, because two senders would otherwise keep
+    /// overwriting each other's pills.
     fn has_pill(&self, observation: &DiskObservation) -> bool {
         let boot_id = observation.slot.heartbeat.map(|heartbeat| heartbeat.boot_id);
         let counts =
             |m: Message| m.command.is_pill() && m.nonce.is_some() && m.target_boot_id == boot_id;
-        self.is_target(observation) && observation.message.is_some_and(counts)
+        self.shows_target_receiver(observation) && observation.message.is_some_and(counts)
     }
 
     /// True if a write quorum of verified disks showed a pill and an unchanged slot throughout one
@@ -335,14 +342,15 @@ impl PillSender {
         }
         match self.target? {
             VictimReceiver::Tierce(heartbeat) => match self.acknowledged_at {
-                Some(at) => (now >= at + heartbeat.timeouts.acknowledged_wait())
+                Some(at) => (now >= at + heartbeat.timeouts.wait_after_acknowledgement())
                     .then_some(PillEvidence::Acknowledged),
-                // A node with quorum pets its watchdog even if it cannot read its disks.
+                // Silence proves nothing here: the victim may still have quorum, and then pets its
+                // watchdog even if it cannot read its disks.
                 None if heartbeat.pets_on_quorum && !self.request.is_isolated => None,
                 None => {
                     let silent = self.has_pill_persisted(
                         heartbeat.disk_count.into(),
-                        heartbeat.timeouts.silent_wait(),
+                        heartbeat.timeouts.wait_for_silent_victim(),
                     );
                     silent.then_some(PillEvidence::SilenceElapsed)
                 }

@@ -78,8 +78,8 @@ fn racing_nodes_each_claim_distinct_slot() {
             )
         };
         let mut nodes: Vec<_> = (1..=8).map(node).collect();
-        // A write may be applied seconds after its read, which exceeds the header's
-        // `allocate_timeout`.
+        // Each step lets one random node either read or write. A write can therefore land seconds
+        // after its read, even later than the header's `allocate_timeout`.
         for step in 0..3_000 {
             let (receiver, writes) = &mut nodes[random.below(8) as usize];
             if writes.is_empty() {

@@ -7,25 +7,27 @@ pub const SENDER_POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// A receiver waits at most this long for its acknowledgement to reach the disks. Then it resets
 /// the node.
 pub const PILL_ACK_TIMEOUT: Duration = Duration::from_millis(100);
-/// One report of quorum allows pets for this long.
+/// After a report that its ring has quorum, a node may pet its watchdog for this long.
 pub const QUORUM_REPORT_VALIDITY: Duration = Duration::from_millis(750);
 /// A receiver takes the slot of another boot only after that boot's heartbeat has stopped for this
 /// long.
 pub const SLOT_TAKEOVER_DELAY: Duration = Duration::from_secs(2);
-/// With a shorter timeout, an ordinary change of the ring could reset a node.
+/// With a shorter timeout, the pause during an ordinary change of the ring's membership could reset
+/// a node.
 pub const MIN_WATCHDOG_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SbdTimeouts {
     /// The watchdog fires this long after the last pet.
     pub watchdog: Duration,
-    /// The node pets for at most this long after it has lost both its disks and its quorum.
+    /// The node may keep petting its watchdog for at most this long after it has lost both its
+    /// disks and its quorum.
     pub grace: Duration,
 }
 
 impl SbdTimeouts {
     /// `stale_quorum` is how long a node can still believe that it has quorum after the others have
-    /// excluded it. Pass zero if the node does not pet on quorum.
+    /// excluded it. Pass zero if quorum alone does not let the node pet its watchdog.
     pub fn new(watchdog: Duration, stale_quorum: Duration) -> Self {
         let stale_quorum = if stale_quorum.is_zero() {
             stale_quorum
@@ -35,19 +37,20 @@ impl SbdTimeouts {
         Self { watchdog, grace: stale_quorum.max(Self::read_validity(watchdog)) }
     }
 
-    /// One read of an empty mailbox allows pets for this long, from when the read began.
+    /// After reading an empty mailbox, a node may pet its watchdog for this long, counted from the
+    /// start of the read.
     pub fn read_validity(watchdog: Duration) -> Duration {
         (watchdog / 5).max(Duration::from_secs(1))
     }
 
     /// The time from the victim's acknowledgement until its reset counts as proved.
-    pub fn acknowledged_wait(self) -> Duration {
+    pub fn wait_after_acknowledgement(self) -> Duration {
         with_margin(self.watchdog)
     }
 
     /// The time until the reset of a silent victim counts as proved, from the delivery of the pill
     /// or the victim's loss from the ring.
-    pub fn silent_wait(self) -> Duration {
+    pub fn wait_for_silent_victim(self) -> Duration {
         with_margin(self.watchdog + self.grace)
     }
 }

@@ -33,7 +33,8 @@ struct PendingReset {
 #[derive(Clone, Copy, Debug)]
 struct DiskStatus {
     last_read: Result<Uuid, DiskFault>,
-    /// The last read of an empty mailbox allows pets until this instant.
+    /// Until this instant, the last read of an empty mailbox on this disk counts towards the read
+    /// quorum.
     fresh_until: Duration,
     /// The state last written to the slot, or the error of that write.
     published_state: Result<WatchdogState, DiskFault>,
@@ -43,7 +44,7 @@ struct DiskStatus {
 pub struct WatchdogPolicy {
     heartbeat: Heartbeat,
     disks: [DiskStatus; MAX_DISKS],
-    /// The last quorum report allows pets until this instant. `None` while the node is not a member
+    /// The instant at which the last quorum report expires. `None` while the node is not a member
     /// of a ring.
     quorum_until: Option<Duration>,
     last_pet_at: Duration,
@@ -52,7 +53,8 @@ pub struct WatchdogPolicy {
 }
 
 impl WatchdogPolicy {
-    /// With `pets_on_quorum`, a quorum report allows pets even if the disks are unreadable.
+    /// With `pets_on_quorum`, the node may pet its watchdog while its ring has quorum, even if its
+    /// disks are unreadable.
     pub fn new(timeouts: SbdTimeouts, disk_count: usize, pets_on_quorum: bool) -> Self {
         assert!(disk_count <= MAX_DISKS, "the disk count is validated with the options");
         let (last_read, published_state) =
@@ -102,8 +104,8 @@ impl WatchdogPolicy {
         Heartbeat { uptime_ns: now.as_nanos() as u64, ..self.heartbeat }
     }
 
-    /// Freshness counts from `started_at`, because a pill may have arrived while the read was in
-    /// flight.
+    /// Records a mailbox read that lasted from `started_at` to `now`. The read's validity counts
+    /// from `started_at`, because a pill may have arrived while the read was in flight.
     pub fn handle_read(
         &mut self,
         disk: usize,
@@ -169,7 +171,8 @@ impl WatchdogPolicy {
         is_accepted
     }
 
-    /// Call this only after the node has stopped its resources.
+    /// Call this only after the node has stopped its resources, because it allows the watchdog to
+    /// be disarmed.
     pub fn mark_left_ring(&mut self) {
         self.quorum_until = None;
     }
@@ -182,7 +185,8 @@ impl WatchdogPolicy {
             || !self.configured_disks().is_empty()
     }
 
-    /// Forbids all further pets. Later calls keep the first cause and deadline.
+    /// After this call, `authorize_pet` always refuses. Repeated calls keep the first cause and
+    /// deadline.
     pub fn schedule_reset(&mut self, now: Duration, cause: SelfFenceCause) {
         self.pending_reset.get_or_insert(PendingReset { cause, deadline: now + PILL_ACK_TIMEOUT });
         if self.heartbeat.state != WatchdogState::Starting {
@@ -202,8 +206,8 @@ impl WatchdogPolicy {
         is_allowed
     }
 
-    /// Returns the cause if the node must reset itself now. The watchdog would reset the node too,
-    /// but it might be broken.
+    /// Returns the cause if the node must reset itself now. The node does not simply wait for its
+    /// watchdog to fire, because the watchdog might be broken.
     pub fn poll_reset(&mut self, now: Duration) -> Option<SelfFenceCause> {
         if self.pending_reset.is_none() && now >= self.reset_deadline() && self.is_relied_on() {
             self.schedule_reset(now, SelfFenceCause::DisksAndQuorumLost);

@@ -1,4 +1,5 @@
-//! After [`Proof::Crashed`], the power devices wait until the dump has ended.
+//! Postpones the power-off after a [`Proof::Crashed`] until the node's crash dump has ended or
+//! stalled.
 //!
 //! The requested off or reboot runs afterwards. It is dropped if the node has rejoined, or may have
 //! rejoined while the local node had no quorum.
@@ -15,13 +16,13 @@ use crate::members::Member;
 use crate::request::{Action, Delay, Request};
 use crate::verdict::{Proof, Verdict};
 
-/// A fencing whose "off" waits for a dump.
+/// An off or reboot request that is postponed until the node has written its crash dump.
 #[derive(Debug)]
 pub(super) struct DeferredFencing {
     node: Arc<str>,
     action: Action,
-    /// `Member::lost_since` at the time of the proof. That value changes when the node rejoins or
-    /// the local node loses quorum.
+    /// `Member::lost_since` at the time of the crash proof. If the member's value differs later,
+    /// the node has rejoined or the local node has lost quorum, and this fencing is dropped.
     lost_since: Option<Instant>,
 }
 
@@ -40,7 +41,8 @@ impl Dispatcher {
                 self.deferred_fencings
                     .insert(Arc::clone(key), DeferredFencing { node, action, lost_since });
             }
-            // Another job has cut the power and decides whether to restore it.
+            // This job has fenced the node by other means, so a deferred power-off is no longer
+            // needed.
             Some(Verdict::Dead(_)) => drop(self.deferred_fencings.remove(key)),
             _ => {}
         }

@@ -1,4 +1,4 @@
-//! Before the first level, a fencing gives a crash kernel the time to announce itself.
+//! Delays a fencing until a node that may have crashed has had time to announce its crash.
 //!
 //! Cutting the power would destroy the dump, so the job first only queries the first level for the
 //! power state. The levels start at once if the power is off, and otherwise after the grace period.
@@ -8,14 +8,15 @@
 
 use std::time::Instant;
 
-use super::{FencingJob, MetadataCache, Phase, create_tasks};
-use crate::core::outlet_task::{Goal, OutletTask, TaskResult};
+use super::{FencingJob, JobPhase, MetadataCache, create_tasks};
+use crate::core::outlet_task::{OutletGoal, OutletTask, TaskResult};
 use crate::dump::KdumpParameters;
 use crate::limits::TIME_RESERVED_AFTER_GRACE;
 use crate::request::Action;
 use crate::verdict::{Proof, UnknownReason, Verdict};
 
-/// Includes the node's membership at the start of the wait, so that a ring change can be detected.
+/// The state of a wait for a crash announcement. `join_count` and `lost_since` are copied from the
+/// `Member` when the wait starts, so that a later ring change can be detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CrashKernelWait {
     kdump: KdumpParameters,
@@ -39,7 +40,8 @@ impl FencingJob {
         matches!(self.action, Action::Off | Action::Reboot) && !self.is_after_dump
     }
 
-    /// A crash counts only after the drain time, when no write of the old kernel can still arrive.
+    /// An announced crash counts as a proof only once the crash kernel has run for `drain_time`,
+    /// because until then a write of the old kernel may still reach the storage.
     pub(super) fn has_crash_proof(&self) -> bool {
         let drained =
             self.member.current_crash().is_some_and(|crash| crash.uptime >= crash.kdump.drain_time);
@@ -64,7 +66,7 @@ impl FencingJob {
         metadata: &MetadataCache,
     ) {
         let (join_count, lost_since) = (self.member.join_count, self.member.lost_since);
-        self.enter_phase(Phase::AwaitingCrashKernel(CrashKernelWait {
+        self.enter_phase(JobPhase::AwaitingCrashKernel(CrashKernelWait {
             kdump,
             nmi_requested,
             join_count,
@@ -75,7 +77,7 @@ impl FencingJob {
             + kdump
                 .grace_period
                 .min(remaining.saturating_sub(TIME_RESERVED_AFTER_GRACE.min(remaining / 2)));
-        let goal = if nmi_requested { Goal::SendNmi } else { Goal::ReadStatus };
+        let goal = if nmi_requested { OutletGoal::SendNmi } else { OutletGoal::ReadStatus };
         self.tasks = create_tasks(self.levels[0].clone(), goal, metadata);
     }
 
@@ -87,7 +89,7 @@ impl FencingJob {
         CrashKernelWait { kdump, nmi_requested, join_count, lost_since }: CrashKernelWait,
         metadata: &MetadataCache,
     ) -> bool {
-        let devices = || self.tasks.iter().filter(|task| task.can_prove());
+        let devices = || self.tasks.iter().filter(|task| task.can_prove_off());
         let rules_out_dump = |task: &OutletTask| match &task.result {
             Some(TaskResult::ConfirmedOff | TaskResult::Unproven(_)) => true,
             Some(TaskResult::Failed(_)) => nmi_requested && !task.may_have_taken_effect(),
@@ -97,7 +99,7 @@ impl FencingJob {
         if self.member.join_count != join_count
             || lost_since.is_some_and(|_| self.member.lost_since != lost_since)
         {
-            // The node may be running resources again by now.
+            // The node may have rejoined and be running resources again, so do not cut its power.
             self.conclude(Verdict::Unknown(UnknownReason::RingChanged), metadata, now);
         } else if no_dump_expected || self.member.kdump() != Some(kdump) {
             self.start_level(now, 0, metadata);

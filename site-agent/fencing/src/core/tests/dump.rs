@@ -29,7 +29,7 @@ fn boot_with_kdump(id: &str, key: &SecretKey, nmi: bool) -> BootInfo {
     BootInfo { id: id.to_owned(), kdump: Some(dump), ..BootInfo::default() }
 }
 
-/// A ring that has lost n1.
+/// A simulation in which node n1 has published a kdump key and then dropped out of the ring.
 struct LostNodeFixture {
     sim: Simulation,
     members: Members,
@@ -41,7 +41,7 @@ impl LostNodeFixture {
             Self { sim: Simulation::with_single_outlet(behavior), members: Members::default() };
         let now = fixture.sim.now;
         fixture.update_member(|n1| {
-            (n1.boot, n1.lost_since) = (Some(boot_with_kdump("a", &KEY, nmi)), Some(now))
+            (n1.boot, n1.lost_since) = (Some(boot_with_kdump("a", &KEY, nmi)), Some(now));
         });
         fixture
     }
@@ -236,7 +236,7 @@ fn crash_of_previous_boot_is_no_proof() {
     }
 }
 
-/// `TIERCE_FORGERIES` sets the number of rounds.
+/// `TIERCE_FORGERIES` sets the number of forged datagrams (default 3000).
 #[test]
 fn forged_announcements_are_rejected() {
     let (members, now, other) = (Members::default(), Instant::now(), SecretKey([2; 32]));
@@ -255,7 +255,8 @@ fn forged_announcements_are_rejected() {
     let mut rng = Random::new(1);
     for round in 0..count {
         let mut datagram = forged.get(round % 12).unwrap_or(&genuine).clone();
-        // The first rounds send the forgeries as they are.
+        // The first rounds send each forgery unmodified. Later rounds apply one to three random
+        // mutations.
         for _ in 0..if round < forged.len() { 0 } else { 1 + round % 3 } {
             let (offset, byte) = (rng.index(datagram.len()), rng.next_u64() as u8);
             match rng.below(4) {

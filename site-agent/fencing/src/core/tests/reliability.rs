@@ -1,4 +1,4 @@
-//! Tests of agents with an ambiguous "off", gates and auxiliary agents.
+//! Tests agents whose "off" is no proof by itself: ambiguous, heuristic and auxiliary agents.
 
 use super::*;
 
@@ -86,12 +86,14 @@ fn simulation_with_level(devices: &[(&str, &str, DeviceBehavior)]) -> Simulation
 const HONEST_BMC: (&str, &str, DeviceBehavior) = ("bmc", "fence_ipmilan", DeviceBehavior::Honest);
 
 #[test]
-fn gate_runs_first_and_blocks_level_on_failure() {
-    for gate_is_first in [true, false] {
-        let level = |opens| {
-            let mut devices =
-                [("ping", "fence_heuristics_ping", DeviceBehavior::Gate(opens)), HONEST_BMC];
-            devices.rotate_left(usize::from(!gate_is_first));
+fn heuristic_runs_first_and_blocks_level_on_failure() {
+    for heuristic_is_first in [true, false] {
+        let level = |succeeds| {
+            let mut devices = [
+                ("ping", "fence_heuristics_ping", DeviceBehavior::Heuristic(succeeds)),
+                HONEST_BMC,
+            ];
+            devices.rotate_left(usize::from(!heuristic_is_first));
             simulation_with_level(&devices)
         };
         let mut sim = level(true);
@@ -119,9 +121,9 @@ fn gate_runs_first_and_blocks_level_on_failure() {
 }
 
 #[test]
-fn gate_does_not_block_status_request() {
+fn heuristic_does_not_block_status_request() {
     let mut sim = simulation_with_level(&[
-        ("ping", "fence_heuristics_ping", DeviceBehavior::Gate(false)),
+        ("ping", "fence_heuristics_ping", DeviceBehavior::Heuristic(false)),
         HONEST_BMC,
     ]);
     let (_, outcome) = sim.fence(Action::Status, ms(60_000));
@@ -142,13 +144,14 @@ fn auxiliary_agent_must_succeed_but_does_not_affect_proof() {
 }
 
 #[test]
-fn gate_alone_yields_no_proof() {
-    let gate = ("bmc", "fence_heuristics_ping", DeviceBehavior::Gate(true));
-    let (_, outcome) = simulation_with_level(&[gate]).fence(Action::Off, ms(60_000));
+fn heuristic_alone_yields_no_proof() {
+    let heuristic = ("bmc", "fence_heuristics_ping", DeviceBehavior::Heuristic(true));
+    let (_, outcome) = simulation_with_level(&[heuristic]).fence(Action::Off, ms(60_000));
     assert_eq!(outcome.verdict, Verdict::Unknown(UnknownReason::Unproven), "{outcome:#?}");
-    // Without a topology, a gate applies to no node.
-    let ping = Device::new("ping", gate.1, [("ping_targets", "192.0.2.1")]).unwrap();
-    let mut sim = Simulation::new(vec![(ping, gate.2)], vec![], &[]);
+    // A heuristic agent is used only in a level that names it. Without levels, the node has no
+    // device.
+    let ping = Device::new("ping", heuristic.1, [("ping_targets", "192.0.2.1")]).unwrap();
+    let mut sim = Simulation::new(vec![(ping, heuristic.2)], vec![], &[]);
     let (_, outcome) = sim.fence(Action::Off, ms(60_000));
     assert_eq!(outcome.verdict, Verdict::Unknown(UnknownReason::NoDevice));
 }

@@ -49,7 +49,9 @@ impl PhaseRunner {
         Ok(())
     }
 
-    /// The first member to return reaches the survivor. The second may reach only the first.
+    /// Restarts the lost members with their old disks, and checks that both learn of their
+    /// revocation. In half of the runs, the survivor is cut off before the second member starts,
+    /// which must then learn it from the first.
     async fn run_old_members_return_phase(
         &mut self,
         lost: usize,
@@ -97,7 +99,8 @@ impl PhaseRunner {
         };
         self.wait_until("the old site out of service", is_excluded).await?;
         self.log_event(EventCategory::Demo, format!("{} takes no part", MEMBER_NAMES[site]));
-        sleep(self.timing().promise).await; // the client would detect a second holder
+        // Leave time for the witness to notice if the old site starts the service anyway.
+        sleep(self.timing().promise).await;
         Ok(())
     }
 

@@ -46,12 +46,12 @@ pub fn apply_action(
         }
         Action::RequestDelegatedLease => {
             let node = world.delegate_node.as_mut()?;
-            let pull = node.lease.start_request(holder_time(node.clock), TICKET);
+            let request = node.lease.start_request(holder_time(node.clock), TICKET);
             // The node accepts a response only to its newest request, so drop older messages.
-            world.in_flight.retain(|member| {
-                !matches!(member, Message::LeaseRequest { .. } | Message::LeaseResponse { .. })
+            world.in_flight.retain(|message| {
+                !matches!(message, Message::LeaseRequest { .. } | Message::LeaseResponse { .. })
             });
-            world.in_flight.push(Message::LeaseRequest { seq: pull.seq, sent_at: node.clock });
+            world.in_flight.push(Message::LeaseRequest { seq: request.seq, sent_at: node.clock });
         }
         Action::AnswerLeaseRequest(n) => answer_lease_request(world, *n)?,
         Action::Handover | Action::CancelHandover | Action::ForcedRevoke => {
@@ -142,8 +142,8 @@ fn cast_fence_vote(
 }
 
 /// Runs the real failover controller as a new leader at member `i`, and returns it with its
-/// decisions. The controller gets every vote ever cast. Votes are permanent, so an older leader
-/// cannot know more.
+/// decisions. The controller is given every fence vote ever cast, so it knows at least as much as a
+/// long-running leader could.
 pub fn run_failover_controller(world: &World, i: usize) -> (FailoverController, Vec<Op>) {
     let member = &world.members[i];
     let registry = world.log.registry_at(member.applied_count);
@@ -167,7 +167,8 @@ pub fn run_failover_controller(world: &World, i: usize) -> (FailoverController, 
         failover.record_readiness(s.site.clone(), Readiness { session, ..Readiness::default() });
     }
     for &session in &world.powered_off_sessions {
-        // Nobody lies in the model, so any site can stand for the one whose device gave the proof.
+        // The second site always signs the proof of power-off. The signer does not matter, because
+        // the model has no dishonest members.
         let (by, statement) =
             (world.members[1].id, Statement::ConfirmDown { session, proof: Proof::Fenced });
         failover.record_signed_evidence(
@@ -239,7 +240,8 @@ fn decide_holder_command(
 ) -> Option<()> {
     let Message::Command(op) = world.in_flight.remove(index) else { return None };
     let mut ops = vec![op];
-    // Applies R10 to the single ticket, as the real member does.
+    // Like the real member, put the grant to the successor into the same entry as the release
+    // (R10).
     if let Op::Release { ticket, term, .. } = ops[0] {
         let member = &world.members[leader];
         let registry = world.log.registry_at(member.applied_count);
@@ -300,7 +302,7 @@ fn apply_operator_action(
     let (session, term) = world.current_grant()?;
     let note = String::new();
     let ticket = TICKET;
-    let (fault, op) = match action {
+    let (budgeted_action, op) = match action {
         Action::Handover => {
             let site = world.log.latest_registry().session(session)?.site.clone();
             let to = scope.other_site(&site);
@@ -311,7 +313,7 @@ fn apply_operator_action(
         }
         _ => (BudgetedAction::ForcedRevoke, Op::ForcedRevoke { ticket, term, note }),
     };
-    world.remaining_budget[fault as usize] -= 1;
+    world.remaining_budget[budgeted_action as usize] -= 1;
     let leader = potential_leaders(scope, world).next()?;
     world.propose_at(scope, leader, Payload::Batch(vec![op]), mutant)
 }
@@ -325,7 +327,8 @@ fn change_voters(scope: &Scope, world: &mut World, mask: u8, mutant: Option<Muta
         let member = world.member_mut(i);
         let info = scope.member_info(member.id);
         if next.contains(&member.id) && !configuration.is_voter(member.id) {
-            // Model a long-time learner: fully caught up, with no promises and no quarantine.
+            // The new voter behaves like one that has long been a learner: it has applied the whole
+            // log, has given no promises, and need not wait before it votes to fence.
             (member.is_admitted, member.applied_count) = (true, log.len());
             let promise = member.timing(&log).promise;
             Arc::make_mut(&mut member.promises).on_max_promise_persisted(promise);
@@ -402,7 +405,8 @@ fn apply_fault_action(scope: &Scope, world: &mut World, action: &Action, mutant:
             if mutant == Some(Mutant::OldDiskTakesPart) {
                 member.restart(&log, true, Some(Mutant::VotesForgotten));
             } else {
-                // R5c: a peer has seen a newer opening of the store, so the member is excluded.
+                // Its peers have seen a newer version of its store, so they exclude the restored
+                // member (R5c).
                 member.is_admitted = false;
                 world.mark_coverage(CoverageEvent::OldDiskRefused);
             }
@@ -448,8 +452,8 @@ fn mark_state_coverage(scope: &Scope, world: &mut World) {
             events.push(CoverageEvent::DeadlineHeldByNewerConfiguration);
         }
     }
-    if world.ledgers.as_ref().is_some_and(|config_index| {
-        config_index.has_coverage(crate::ledger::history::CoverageEvent::ConcurrentLeaders)
+    if world.ledgers.as_ref().is_some_and(|ledgers| {
+        ledgers.has_coverage(crate::ledger::history::CoverageEvent::ConcurrentLeaders)
     }) {
         events.push(CoverageEvent::ConcurrentLeaders);
     }

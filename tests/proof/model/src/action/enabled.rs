@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use tierce_ticket::registry::Ticket;
 use tierce_ticket::entry::FenceTarget;
 use tierce_ticket::ids::MemberId;
 use tierce_ticket::mutants::{Bug, is_active};
 use tierce_ticket::quorum;
 use tierce_ticket::registry::Ownership;
+use tierce_ticket::registry::Ticket;
 
 use super::Action;
 use crate::clock::{duration_to_units, voter_time};
@@ -75,8 +75,8 @@ pub fn collect_enabled_actions(
     actions.push(Action::Tick);
 }
 
-/// A cheap filter that avoids running the failover controller in vain. True if a majority has
-/// voted, or a ticket needs a holder.
+/// A cheap filter that avoids running the failover controller in vain. True if a majority has voted
+/// to fence a session or ticket, or if a ticket needs a holder.
 fn has_something_to_decide(world: &World, m: &Member, mutant: Option<Mutant>) -> bool {
     let registry = world.log.registry_at(m.applied_count);
     let one_vote_suffices = is_active(Bug::OneVoteExpires);
@@ -94,8 +94,8 @@ fn has_something_to_decide(world: &World, m: &Member, mutant: Option<Mutant>) ->
         || (mutant == Some(Mutant::ForgedVote) && !world.fence_votes.is_empty())
 }
 
-/// No violation is possible once nothing more can be decided, and only the holder runs the ticket
-/// or believes that it may.
+/// True if the search can stop at this state, because no violation can follow: nothing more can be
+/// decided, and no site but the holder runs the ticket or believes that it may.
 fn is_terminal(scope: &Scope, world: &World) -> bool {
     let holder = world.current_grant().map(|(s, _)| s);
     (world.log.len() >= scope.max_log_len || world.is_permanently_leaderless())
@@ -107,8 +107,9 @@ fn is_terminal(scope: &Scope, world: &World) -> bool {
         })
 }
 
-/// Without real ledgers, excludes lagging members, which decide only through `RunFailover`. The
-/// rest would all decide alike, so callers may take the first.
+/// Returns the indices of the active members that may append a decision. Without real ledgers,
+/// lagging members are excluded, because they decide only through `RunFailover`. The remaining
+/// members then all have the same view, so a caller may take the first.
 pub(super) fn potential_leaders<'a>(
     scope: &'a Scope,
     world: &'a World,
@@ -210,8 +211,9 @@ fn push_operator_actions(scope: &Scope, world: &World, actions: &mut Vec<Action>
     }
 }
 
-/// R11: T must have passed on the leader's clock since it saw the previous change commit. Adds one
-/// action for each bare majority of the new voters. The other members learn of the change later.
+/// A leader may change the voters once the promise duration has passed on its clock since it
+/// applied the previous change (R11). Adds one action for each smallest majority of the new voters
+/// that could apply the change at once. Members outside that majority may learn of it later.
 fn push_voter_change_actions(
     scope: &Scope,
     world: &World,
@@ -254,7 +256,7 @@ fn is_unused_spare(world: &World, k: usize) -> bool {
     !world.members[k].is_admitted && world.members[k].applied_count == 1
 }
 
-/// Returns `None` once the plan is complete.
+/// Returns the voters after the next step of `Scope::voter_changes`, or `None` if no step is left.
 pub(super) fn next_planned_voters(
     scope: &Scope,
     world: &World,

@@ -35,15 +35,16 @@ pub enum Action {
     ForcedRevoke,
     /// An operator grants the free ticket to the second site.
     Grant,
-    /// Changes the promise T, and with it the holder time H.
+    /// Changes the promise duration to `Scope::changed_promise`, and with it the length of the
+    /// holder's lease.
     SetTiming,
     /// A fence device powers off all nodes of the site, and provides proof.
     PowerOff(usize),
     WipeDisk(usize),
     /// A voter comes back with an older copy of its disk.
     RestoreOldDisk(usize),
-    /// A leader commits the next planned voter change. The bit mask is the majority that applies it
-    /// at once.
+    /// A leader commits the next planned voter change. The `u8` is a bit mask of member indices:
+    /// the majority that applies the change at once.
     ChangeVoters(usize, u8),
     RequestDelegatedLease,
     /// The coordinator responds to the in-flight lease request with this index.

@@ -25,7 +25,7 @@ pub enum Action {
     },
     /// Delivers the in-flight message with this index, and leaves a copy in flight.
     Duplicate(usize),
-    /// A follower campaigns, and a leader steps down.
+    /// The node campaigns if it is a follower, and steps down if it is a leader.
     ElectionTimeout(usize),
     Heartbeat(usize),
     /// The oldest unsynced record becomes durable.
@@ -36,7 +36,8 @@ pub enum Action {
     Propose(usize),
     Read(usize),
     Compact(usize),
-    /// A leader takes the next step of the plan, after R11's wait.
+    /// A leader proposes the next step of `Scope::voter_changes`. If the previous change is too
+    /// recent (R11), its clock advances first.
     ChangeVoters(usize),
 }
 
@@ -53,7 +54,8 @@ pub fn collect_enabled_actions(scope: &Scope, cluster: &Cluster, actions: &mut V
             m.message,
             LedgerMessage::PreVote { .. } | LedgerMessage::RequestVote { is_transfer: false, .. }
         );
-        // Recent contact with a leader affects only vote requests.
+        // Only a vote request is also tried after a timeout, because no other message depends on
+        // the receiver's recent contact with a leader.
         if is_vote_request && to.role() == LedgerRole::Follower && to.leader().is_some() {
             actions.push(Action::Deliver { index, after_timeout: true });
         }
@@ -105,7 +107,8 @@ fn push_node_actions(scope: &Scope, cluster: &Cluster, i: usize, actions: &mut V
     }
 }
 
-/// Derives the next step from the voters that node `i` knows. Returns `None` if no step is left.
+/// Returns the configuration after the step of `Scope::voter_changes` that starts from the voters
+/// that node `i` knows. Returns `None` if no step is left.
 fn next_planned_configuration(scope: &Scope, cluster: &Cluster, i: usize) -> Option<Configuration> {
     let current = cluster.nodes[i].ledger.configuration().0;
     let mut voters: std::collections::BTreeSet<MemberId> = (1..=3).map(MemberId).collect();
@@ -201,8 +204,8 @@ pub fn apply_action(
     Some(cluster)
 }
 
-/// Returns `None` if the message has no effect. Such a delivery equals a loss, and keeping the
-/// message in flight rules out no behaviour.
+/// Returns `None` if the message has no effect now. Delivering it would equal losing it, which
+/// needs no state of its own, because a message may stay in flight for ever.
 fn deliver_message(
     scope: &Scope,
     before: &Cluster,
@@ -305,7 +308,8 @@ fn propose_voter_change(
     accepted.then_some(())
 }
 
-/// Detects entries that were replaced by entries of a later Raft term.
+/// Marks the coverage event `EntryOverwritten` if the step has replaced an entry by one of a later
+/// Raft term.
 fn mark_if_overwritten(before: &Cluster, cluster: &mut Cluster) {
     let replaced = before.nodes.iter().zip(&cluster.nodes).any(|(b, node)| {
         let (old_ledger, new_ledger) = (&b.ledger, &node.ledger);

@@ -17,7 +17,7 @@ use super::scope::Scope;
 use super::state::Cluster;
 use crate::mutant::Mutant;
 
-/// Far more than any step needs.
+/// Guards against an endless exchange of messages. A correct step needs far fewer.
 const MAX_MESSAGES_PER_STEP: usize = 100;
 
 /// Writes are durable at once, and all messages are queued so that `deliver_between` can filter
@@ -26,7 +26,8 @@ const ATOMIC_STEP_SCOPE: Scope =
     Scope { syncs_immediately: true, async_pre_votes: true, ..Scope::EMPTY };
 
 impl Cluster {
-    /// All members have committed `entries`, and `leader` has been elected.
+    /// Builds a cluster in which all members have committed `entries`, and node `leader` has been
+    /// elected.
     pub fn with_leader(entries: &[Entry], members: usize, leader: usize) -> Self {
         let mut committed: Vec<CommittedEntry> = Vec::new();
         for e in entries {
@@ -98,7 +99,8 @@ impl Cluster {
         }
     }
 
-    /// Drops all messages of other nodes, and those that `is_allowed` rejects.
+    /// Delivers messages between `initiator` and `others` until none is left. Drops the messages on
+    /// all other links, and those that `is_allowed` rejects.
     fn deliver_between(
         &mut self,
         initiator: usize,

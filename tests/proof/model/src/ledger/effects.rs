@@ -1,4 +1,5 @@
-//! Executes the ledgers' effects, following the contract of the real driver.
+//! Executes the ledgers' effects as a real member must: a message that depends on a journal record
+//! is sent only once that record is durable.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -43,7 +44,8 @@ impl Cluster {
         }
     }
 
-    /// Also notifies the ledger, and records a violation if the record does not replay.
+    /// Makes the oldest unsynced record of node `i` durable, and notifies its ledger. Records a
+    /// violation if the record cannot be replayed.
     pub fn sync_oldest_record(&mut self, i: usize) {
         let node = self.node_mut(i);
         let replayed = node.sync_oldest_record();

@@ -19,8 +19,9 @@ pub struct Envelope {
     pub(super) digest: u64,
 }
 
-/// Considers the effect on the receiver, and that of the response on the sender. Requests are
-/// compared with the receiver's durable Raft term, because a crash may lose a newer one.
+/// True if the message could still change its receiver, or the response could change the sender.
+/// Requests are compared with the receiver's durable Raft term, because a crash may lose a newer
+/// one.
 pub(super) fn can_have_effect(envelope: &Envelope, from: &Node, to: &Node) -> bool {
     let (durable_term, receiver_term) =
         (to.durable_state.hard_state.raft_term, to.ledger.raft_term());

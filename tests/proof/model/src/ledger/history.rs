@@ -92,7 +92,8 @@ impl Violation {
 #[derive(Clone, Debug)]
 pub struct CommittedEntry {
     pub entry: Entry,
-    /// May be later than the entry's own Raft term.
+    /// The Raft term in which the entry was committed, which may be later than the one in which it
+    /// was proposed.
     pub commit_term: RaftTerm,
     /// Covers this entry and all earlier ones.
     pub prefix_digest: u64,
@@ -106,13 +107,15 @@ impl CommittedEntry {
         hash_entry(entry, &mut hasher);
         Self { entry: entry.clone(), commit_term: raft_term, prefix_digest: hasher.finish() }
     }
-    /// Stands in for the state machine. Two bytes long, so that a snapshot needs two parts.
+    /// Returns a stand-in for the state machine's snapshot after this entry. It has two bytes, and
+    /// the model sends one byte per part, so that a transfer needs two parts.
     pub fn snapshot_state(&self) -> Vec<u8> {
         (self.prefix_digest as u16).to_le_bytes().to_vec()
     }
 }
 
-/// Ghost state: only the checks read it, never the ledgers.
+/// What has happened across the whole cluster. The model keeps it for its checks, and the ledgers
+/// never see it.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// Starts at log index 1.
@@ -123,7 +126,8 @@ pub struct History {
 }
 
 impl Cluster {
-    /// Checks the newly committed entries against the history (HIST), and extends it.
+    /// Checks that the entries that node `i` has newly committed match the global history (property
+    /// HIST). Appends those that it is the first to commit.
     pub(super) fn handle_commit(&mut self, i: usize, upto: LogIndex) {
         if upto < self.nodes[i].applied_index {
             self.violation = Some(Violation::CommitIndexRegressed);
@@ -173,7 +177,8 @@ impl Cluster {
         self.node_mut(i).applied_index = index;
     }
 
-    /// COMPLETE: every leader has all entries that were committed in earlier Raft terms.
+    /// Checks that every leader has all entries that were committed in earlier Raft terms (property
+    /// COMPLETE).
     pub(super) fn check_leader_completeness(&mut self) {
         let leading: Vec<usize> = (0..self.nodes.len()).filter(|i| self.is_leader(*i)).collect();
         for i in &leading {

@@ -8,7 +8,7 @@ use super::action::{Action, apply_action};
 use super::scope::{BudgetedAction, Scope};
 use super::state::Cluster;
 
-/// Far more than a change of leader needs.
+/// Guards against an endless exchange of messages. A change of leader needs far fewer.
 const MAX_DELIVERIES_PER_ROUND: usize = 400;
 
 /// True if a fault-free schedule makes all voters commit the whole log of one leader.

@@ -8,9 +8,9 @@
 //! - The ledger's own assertions hold.
 //!
 //! These reductions keep the state space finite without hiding violations:
-//! - The state includes only the visible effects of time: recent contact with a leader, R11's wait,
-//!   and an overdue snapshot part. An election timeout may fire at any moment, within a budget, so
-//!   CheckQuorum can end any leadership and any campaign can start.
+//! - The state includes only the visible effects of time: recent contact with a leader, the wait
+//!   between voter changes (R11), and an overdue snapshot part. An election timeout may fire at any
+//!   moment, within a budget, so any leader can step down (CheckQuorum) and any campaign can start.
 //! - The minimum election timeout matters only when a vote request arrives, so each such delivery
 //!   is tried with and without it.
 //! - Messages in flight form a set. Duplicate delivery is an action with a budget.

@@ -19,7 +19,8 @@ use crate::mutant::Mutant;
 
 /// A leader counts as alive for this long after its last message.
 pub const MIN_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// So large that the clock advances of other actions never add up to it.
+/// This is so large that the clock advances of other actions never add up to it. An election
+/// timeout thus fires only when the model chooses.
 pub const MAX_ELECTION_TIMEOUT: Duration = Duration::from_secs(100_000);
 /// So short that heartbeats never add up to an election timeout.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_micros(1);
@@ -41,11 +42,12 @@ pub struct Node {
     pub durable_state: Arc<DurableLedger>,
     /// Oldest first.
     pub unsynced_records: VecDeque<LedgerRecord>,
-    /// Counts from the last restart.
+    /// The number of records that have been synced since the last restart.
     pub synced_count: u64,
     pub held_messages: VecDeque<HeldMessage>,
     pub applied_index: LogIndex,
-    /// Reads requested since this node became leader, which equals its newest round.
+    /// The number of reads requested since this node became leader. Each read starts a `ReadRound`,
+    /// so this is also the ledger's newest round.
     pub read_round: u64,
     cached_digest: u64,
 }
@@ -129,7 +131,8 @@ impl Node {
             (required_records - self.synced_count, to, message_digest(message)).hash(&mut hasher);
         }
         if !self.unsynced_records.is_empty() {
-            // Without unsynced records, the ledger's digest already covers the disk.
+            // The disk needs hashing only while it lags behind the ledger. Otherwise the ledger's
+            // own hash covers it.
             let hard = self.durable_state.hard_state;
             (hard.raft_term, hard.voted_for, hard.commit_hint).hash(&mut hasher);
             self.durable_state.snapshot.as_ref().map(|s| s.last_index).hash(&mut hasher);
@@ -138,8 +141,9 @@ impl Node {
                 .iter()
                 .for_each(|e| (e.index, e.raft_term, e.wall_ms).hash(&mut hasher));
         }
-        // These determine the state after a restart: a rewritten journal has no entries before the
-        // snapshot.
+        // The disk's first entry and commit hint are always hashed, because they determine the
+        // state after a restart, and can differ from the ledger's: a rewritten journal has no
+        // entries before the snapshot.
         self.durable_state.entries.first().map(|e| e.index).hash(&mut hasher);
         self.durable_state.hard_state.commit_hint.hash(&mut hasher);
         self.cached_digest = hasher.finish();

@@ -51,14 +51,15 @@ pub struct Scope {
     /// Members that start as non-voters.
     pub spare_members: u32,
     pub initial_condition: InitialCondition,
-    /// Without crashes, a slow write is equivalent to slow messages, so nothing is lost by this.
+    /// Makes each write durable at once. In a scope without crashes this hides no behaviour,
+    /// because a slow write is then equivalent to slow messages.
     pub syncs_immediately: bool,
-    /// If false, a pre-vote round completes in the step that starts it. A pre-vote does not change
-    /// its receiver, so a delayed one could only start a campaign that is possible anyway, or
-    /// futile.
+    /// If false, a pre-vote round completes in the step that starts it. That hides no behaviour: a
+    /// pre-vote does not change its receiver, so delaying it can only lead to a campaign that is
+    /// futile or that a later timeout could start as well.
     pub async_pre_votes: bool,
-    /// A newer heartbeat or response replaces an older one on the same link. The other scopes cover
-    /// late arrivals.
+    /// If set, a newer heartbeat or response replaces an older one on the same link. The scopes
+    /// without this flag cover late arrivals.
     pub drops_superseded_messages: bool,
     /// The maximum count of each action on a path. Unlisted actions are disabled.
     pub budget: &'static [(BudgetedAction, u8)],
@@ -71,7 +72,7 @@ pub struct Scope {
     pub required_coverage: &'static [CoverageEvent],
 }
 
-/// Fast enough for every run.
+/// The scopes that are checked by default, because they can be explored quickly.
 pub fn small_scopes() -> Vec<Scope> {
     vec![
         election_scope(),
@@ -305,8 +306,8 @@ impl Scope {
 
     fn initial_budget(&self) -> [u8; BudgetedAction::COUNT] {
         let mut budget = [0; BudgetedAction::COUNT];
-        for (fault, times) in self.budget {
-            budget[*fault as usize] = *times;
+        for (action, times) in self.budget {
+            budget[*action as usize] = *times;
         }
         budget
     }
@@ -379,5 +380,5 @@ impl Scope {
     }
 }
 
-/// R11's minimum time between two voter changes.
+/// The minimum time between two voter changes (rule R11).
 pub const VOTER_CHANGE_WAIT: Duration = Duration::from_secs(10);

@@ -19,7 +19,8 @@ use super::scope::BudgetedAction;
 #[derive(Clone)]
 pub struct Cluster {
     pub nodes: Vec<Arc<Node>>,
-    /// A set. Duplicates are modelled by the `Duplicate` action.
+    /// Equal messages are stored only once. Repeated delivery is modelled by the `Duplicate`
+    /// action.
     pub in_flight: Vec<Arc<Envelope>>,
     pub history: Arc<History>,
     /// Indexed by `BudgetedAction`.
@@ -47,7 +48,7 @@ impl Cluster {
             cluster.nodes.push(Arc::new(Node::new(MemberId(id), clock, Arc::new(disk))));
         }
         for i in 0..cluster.nodes.len() {
-            // A starting node sends nothing, so no scope is needed.
+            // The outbox can be discarded, because a starting node sends nothing.
             cluster.drain_effects(i, true, None, &mut VecDeque::new());
             cluster.node_mut(i).update_digest();
         }
@@ -65,9 +66,10 @@ impl Cluster {
     pub fn has_coverage(&self, event: CoverageEvent) -> bool {
         self.coverage_bits & (1 << event as u32) != 0
     }
-    /// Saturates at 0, because the liveness check ignores budgets.
-    pub(super) fn spend_budget(&mut self, fault: BudgetedAction) {
-        let remaining = &mut self.remaining_budget[fault as usize];
+    /// Saturates at 0, because the `liveness` module applies actions without checking their
+    /// budgets.
+    pub(super) fn spend_budget(&mut self, action: BudgetedAction) {
+        let remaining = &mut self.remaining_budget[action as usize];
         *remaining = remaining.saturating_sub(1);
     }
 

@@ -63,7 +63,7 @@ impl LedgerFixture {
     }
 }
 
-/// Has uncommitted entries 2 and 3 of Raft term 1, received from member 2.
+/// Returns a follower with the uncommitted entries 2 and 3 of Raft term 1, received from member 2.
 fn new_follower() -> LedgerFixture {
     let settings = LedgerSettings {
         local_id: MemberId(1),
@@ -99,7 +99,8 @@ fn new_follower() -> LedgerFixture {
     member
 }
 
-/// Has won Raft term 2 with the vote of member 3, and appended its no-op as entry 4.
+/// Returns a leader that won Raft term 2 with the vote of member 3, and appended its no-op as entry
+/// 4.
 fn new_leader() -> LedgerFixture {
     let mut member = new_follower();
     member.ledger.tick(voter_time(400));

@@ -50,7 +50,7 @@ pub const RULE_TESTS: &[RuleTest] = &[
     RuleTest {
         name: "a restarted voter knows the registry of its vote",
         rule: "R3",
-        run: restarted_voter_restores_registry_of_its_vote,
+        run: restarted_voter_registry_is_not_older_than_its_vote,
     },
     RuleTest {
         name: "a holder that missed a forced revoke stays stopped",
@@ -214,11 +214,12 @@ pub const RULE_TESTS: &[RuleTest] = &[
     },
 ];
 
-/// Two voters crash before a larger T reaches their disks, while the holder is cut off and slow to
-/// stop. Had they promised the larger T, the takeover would overlap with the holder.
+/// Two voters crash before a longer promise duration T reaches their disks, while the holder is cut
+/// off and slow to stop. They restart with the old T. Had they already promised the longer one,
+/// they would allow a takeover while the holder still runs.
 fn longer_promise_is_persisted_before_use() {
     for seed in 0..200 {
-        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Auto);
+        let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Auto);
         let promise = w.timing.promise * 2;
         w.nodes[0].stop_duration = StopDuration::OverBudget;
         for voter in [1, 2] {
@@ -232,18 +233,18 @@ fn longer_promise_is_persisted_before_use() {
         w.isolate(0);
         for voter in [1, 2] {
             (w.nodes[voter].disk.max_latency_ns, w.nodes[voter].disk.busy_until) = (MS, 0);
-            w.start(voter);
+            w.start_member(voter);
         }
         w.run_for(6_000);
         assert_eq!(w.running_site(WEB), Some("b"), "{}", log_tail(&w.log));
     }
 }
 
-/// A voter and the leader crash before a fence vote is durable, and the fenced site returns. The
-/// voter must either not have sent the vote, or remember it.
+/// Site a is cut off. The other two voters crash before the arbitrator's fence vote is durable, and
+/// then site a returns. The arbitrator must either not have sent its vote, or remember it.
 fn sent_fence_vote_survives_crash() {
     for seed in 0..20 {
-        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Manual);
+        let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Manual);
         w.isolate(0);
         // Long enough for an election, but too short for the promises to site a to expire.
         w.run_for(800);
@@ -252,7 +253,7 @@ fn sent_fence_vote_survives_crash() {
         w.crash(1);
         w.crash(2);
         (w.nodes[2].disk.max_latency_ns, w.nodes[2].disk.busy_until) = (MS, 0);
-        w.start(2);
+        w.start_member(2);
         w.heal_network();
         w.run_for(3_000);
     }
@@ -263,7 +264,7 @@ fn sent_fence_vote_survives_crash() {
 fn overwritten_timing_entry_causes_no_outage() {
     let mut tested_seeds = 0;
     for seed in 0..20 {
-        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Auto);
+        let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Auto);
         if w.leader() != Some(0) || w.running_site(WEB) != Some("a") {
             continue;
         }
@@ -283,10 +284,11 @@ fn overwritten_timing_entry_causes_no_outage() {
     assert!(tested_seeds > 3, "the holder leads in only {tested_seeds} of 20 seeds");
 }
 
-/// A session is superseded, and its successor is fenced. A voter that then restarts in isolation
-/// must not consider the old session open, because it has no vote against that one.
-fn restarted_voter_restores_registry_of_its_vote() {
-    let mut w = World::with_ticket(23, 2, 1, FailoverMode::Manual);
+/// Site a replaces its session, and a voter votes to fence the new one. After restarting in
+/// isolation, the voter must still know that the old session has ended. Otherwise it would renew
+/// the old session, against which it has no vote.
+fn restarted_voter_registry_is_not_older_than_its_vote() {
+    let mut w = World::with_running_ticket(23, 2, 1, FailoverMode::Manual);
     let session = |w: &World, i: usize| {
         let registry = w.nodes[i].member.as_ref().and_then(Member::registry);
         registry.and_then(|d| d.newest_open_session(&member_name("a")))
@@ -296,7 +298,7 @@ fn restarted_voter_restores_registry_of_its_vote() {
     };
     let old = session(&w, 2).expect("a has a session");
     w.crash(0);
-    w.start(0);
+    w.start_member(0);
     assert!(
         w.run_until(3_000, |w| session(w, 2).is_some_and(|s| s != old)),
         "{}",
@@ -313,7 +315,7 @@ fn restarted_voter_restores_registry_of_its_vote() {
     w.run_for(5);
     w.isolate(2);
     w.crash(2);
-    w.start(2);
+    w.start_member(2);
     assert!(has_voted(&w), "a vote is remembered\n{}", log_tail(&w.log));
     assert!(
         applied(&w) >= applied_at_vote,
@@ -327,7 +329,7 @@ fn restarted_voter_restores_registry_of_its_vote() {
 /// reconnects, the voters' responses must stop it from running under the old term.
 fn holder_that_missed_forced_revoke_stays_stopped() {
     for seed in 0..20 {
-        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Manual);
+        let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Manual);
         force_revoke_behind_one_way_cut(&mut w);
         w.execute_ok(1, Command::Grant { name: ticket_name("web"), to: member_name("b") });
         assert!(w.run_until(1_000, |w| w.running_site(WEB) == Some("b")), "{}", log_tail(&w.log));
@@ -348,7 +350,7 @@ fn force_revoke_behind_one_way_cut(w: &mut World) {
 
 /// Every renewal response lists the session's revoked tickets, so that list must be bounded.
 fn session_is_replaced_after_max_forced_revokes() {
-    let mut w = World::with_ticket(31, 2, 1, FailoverMode::Manual);
+    let mut w = World::with_running_ticket(31, 2, 1, FailoverMode::Manual);
     let session = |w: &World| {
         let registry = w.nodes[1].member.as_ref().and_then(Member::registry)?;
         let id = registry.newest_open_session(&member_name("a"))?;
@@ -369,17 +371,17 @@ fn session_is_replaced_after_max_forced_revokes() {
             );
         }
     }
-    let (now, taken) = session(&w).expect("a has a session");
+    let (now, revoke_count) = session(&w).expect("a has a session");
     assert!(
-        now != first && taken == 0,
-        "session {now} lists {taken} revokes\n{}",
+        now != first && revoke_count == 0,
+        "session {now} lists {revoke_count} revokes\n{}",
         log_tail(&w.log)
     );
 }
 
 /// Restores a backup while the voter is powered off, so only its peers can detect the rollback.
 fn rolled_back_store_stays_excluded_across_restarts() {
-    let mut w = World::with_ticket(18, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(18, 2, 1, FailoverMode::Auto);
     w.run_for(100);
     let backup = w.backup_store(2);
     w.execute_ok(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
@@ -387,24 +389,26 @@ fn rolled_back_store_stays_excluded_across_restarts() {
     w.power_off(2);
     w.restore_store(2, backup);
     for n in 0..6 {
-        w.start(2);
+        w.start_member(2);
         w.run_for(1_500);
-        let standing = w.nodes[2].member.as_ref().map(Member::participation);
+        let participation = w.nodes[2].member.as_ref().map(Member::participation);
         assert!(
-            matches!(standing, Some(Participation::OutOfService(_))),
+            matches!(participation, Some(Participation::OutOfService(_))),
             "start {n}\n{}",
             log_tail(&w.log)
         );
         w.crash(2);
-        // Recording a peer's restart would make the rolled-back store grow, and hide the rollback.
+        // Restart a peer too. The excluded voter must not record that restart, because new records
+        // would let its store's counters catch up and hide the rollback.
         w.crash(n % 2);
-        w.start(n % 2);
+        w.start_member(n % 2);
     }
 }
 
-/// The only peer that can detect the rollback reports it, and is down at the voter's next start.
+/// Only site b can detect that the arbitrator's store was rolled back. Once told, the arbitrator
+/// must stay excluded, even if site b is down at its next start.
 fn detected_rollback_is_persisted() {
-    let mut w = World::with_ticket(19, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(19, 2, 1, FailoverMode::Auto);
     w.run_for(100);
     let backup = w.backup_store(2);
     // With site a down, only site b observes the store's later writes.
@@ -413,18 +417,18 @@ fn detected_rollback_is_persisted() {
     w.execute_ok(1, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
     w.power_off(2);
     w.restore_store(2, backup);
-    w.start(2);
+    w.start_member(2);
     let is_excluded = |w: &World| {
-        let standing = w.nodes[2].member.as_ref().map(Member::participation);
-        matches!(standing, Some(Participation::OutOfService(Alarm::StoreRolledBack { .. })))
+        let participation = w.nodes[2].member.as_ref().map(Member::participation);
+        matches!(participation, Some(Participation::OutOfService(Alarm::StoreRolledBack { .. })))
     };
     assert!(w.run_until(3_000, is_excluded), "{}", log_tail(&w.log));
     w.run_for(100);
     // Restart the voter without site b.
     w.power_off(2);
     w.power_off(1);
-    w.start(0);
-    w.start(2);
+    w.start_member(0);
+    w.start_member(2);
     w.run_for(3 * w.timing.promise.as_millis() as u64);
     assert!(is_excluded(&w), "the rolled-back voter is active again\n{}", log_tail(&w.log));
 }
@@ -435,7 +439,7 @@ fn wipe_and_readmit_arbitrator(w: &mut World, mut after_event: impl FnMut(&mut W
     let old = identity(w).expect("the member is a voter");
     w.crash(2);
     w.wipe_store(2);
-    w.start(2);
+    w.start_member(2);
     w.run_for(1_000);
     let admit = Command::Admit {
         name: member_name("y"),
@@ -452,10 +456,10 @@ fn wipe_and_readmit_arbitrator(w: &mut World, mut after_event: impl FnMut(&mut W
     assert!(identity(w).is_some_and(|new| new.1 > old.1), "{}", log_tail(&w.log));
 }
 
-/// The hello that announces the new membership is lost. The peers must still track the age of the
-/// admitted store.
+/// The arbitrator's hello messages are dropped while it is readmitted. Its peers must still track
+/// the counters of its new store, or they would miss the rollback.
 fn rollback_of_newly_admitted_store_is_detected() {
-    let mut w = World::with_ticket(33, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(33, 2, 1, FailoverMode::Auto);
     wipe_and_readmit_arbitrator(&mut w, |w| {
         for site in [0, 1] {
             w.intercept_messages((2, site), |m| matches!(m, Message::Hello(_)));
@@ -466,20 +470,20 @@ fn rollback_of_newly_admitted_store_is_detected() {
     w.run_for(100);
     w.power_off(2);
     w.restore_store(2, backup);
-    w.start(2);
+    w.start_member(2);
     w.run_for(3_000);
-    let standing = w.nodes[2].member.as_ref().map(Member::participation);
+    let participation = w.nodes[2].member.as_ref().map(Member::participation);
     assert!(
-        matches!(standing, Some(Participation::OutOfService(_))),
-        "{standing:?}\n{}",
+        matches!(participation, Some(Participation::OutOfService(_))),
+        "{participation:?}\n{}",
         log_tail(&w.log)
     );
 }
 
-/// A delayed message from a voter's previous store carries a high age. Peers must not conclude that
-/// the replacement store was rolled back.
+/// A delayed message from a voter's previous store carries a high record count. The replacement
+/// store has fewer records, but the peers must not conclude that it was rolled back.
 fn late_message_from_wiped_store_causes_no_exclusion() {
-    let mut w = World::with_ticket(20, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(20, 2, 1, FailoverMode::Auto);
     let identity = w.nodes[2].member.as_ref().and_then(Member::identity);
     let (cluster, old) = identity.expect("the member is a voter");
     wipe_and_readmit_arbitrator(&mut w, |_| {});
@@ -496,16 +500,16 @@ fn late_message_from_wiped_store_causes_no_exclusion() {
         w.step(i, Input::Received { from: member_name("y"), envelope });
     }
     w.crash(2);
-    w.start(2);
+    w.start_member(2);
     assert!(w.run_until(5_000, World::all_members_active), "{}", log_tail(&w.log));
 }
 
-/// All hellos from a voter to site b are lost for a second. Site b must request another, or it
-/// would act on the voter's messages without tracking the age of its store.
+/// All hello messages from the arbitrator to site b are lost for a second. Site b must request
+/// another, because without one it does not track the store counters that reveal a rollback.
 fn rollback_is_detected_after_lost_hello() {
-    let mut w = World::with_ticket(34, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(34, 2, 1, FailoverMode::Auto);
     w.crash(1);
-    w.start(1);
+    w.start_member(1);
     let deadline = w.now + 1_000 * MS;
     while w.now < deadline {
         w.intercept_messages((2, 1), |m| matches!(m, Message::Hello(_)));
@@ -514,23 +518,23 @@ fn rollback_is_detected_after_lost_hello() {
     let backup = w.backup_store(2);
     w.execute_ok(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
     w.run_for(1_000);
-    // Leave site b as the only member that can know the store's age.
+    // Leave site b as the only member that can detect the rollback.
     w.power_off(0);
     w.power_off(2);
     w.restore_store(2, backup);
-    w.start(2);
+    w.start_member(2);
     w.run_for(3 * w.timing.promise.as_millis() as u64);
-    let standing = w.nodes[2].member.as_ref().map(Member::participation);
+    let participation = w.nodes[2].member.as_ref().map(Member::participation);
     assert!(
-        matches!(standing, Some(Participation::OutOfService(_))),
-        "{standing:?}\n{}",
+        matches!(participation, Some(Participation::OutOfService(_))),
+        "{participation:?}\n{}",
         log_tail(&w.log)
     );
 }
 
 /// A voter must not acknowledge an entry that it failed to write, and must rejoin after a repair.
 fn write_failure_terminates_member() {
-    let mut w = World::with_ticket(19, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(19, 2, 1, FailoverMode::Auto);
     w.nodes[2].disk.health = DiskHealth::Failing;
     w.crash(1);
     let request = w.submit(0, Command::Hold { name: ticket_name("web"), note: "x".to_owned() });
@@ -541,14 +545,15 @@ fn write_failure_terminates_member() {
     );
     assert!(w.nodes[2].member.is_none(), "the member is gone");
     w.nodes[2].disk.health = DiskHealth::Healthy;
-    w.start(1);
-    w.start(2);
+    w.start_member(1);
+    w.start_member(2);
     assert!(w.run_until(8_000, World::all_members_active), "{}", log_tail(&w.log));
 }
 
-/// The leader's heartbeats still arrive, so the followers would never start an election themselves.
+/// The leader can send but not receive. It must step down by itself, because its heartbeats keep
+/// the followers from starting an election.
 fn leader_without_inbound_traffic_steps_down() {
-    let mut w = World::with_ticket(7, 3, 2, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(7, 3, 2, FailoverMode::Auto);
     w.run_for(1_000);
     let leader = w.leader().expect("a leader exists");
     for i in (0..w.nodes.len()).filter(|i| *i != leader) {
@@ -560,7 +565,7 @@ fn leader_without_inbound_traffic_steps_down() {
 
 /// Pre-vote must keep the isolated member from raising its Raft term.
 fn rejoining_member_does_not_disrupt_leader() {
-    let mut w = World::with_ticket(8, 3, 2, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(8, 3, 2, FailoverMode::Auto);
     w.run_for(1_000);
     let leader = w.leader().expect("a leader exists");
     let raft_term = |w: &World| {
@@ -581,21 +586,21 @@ fn founding_requires_all_members() {
     w.crash(2);
     w.run_for(3_000);
     assert!(w.nodes.iter().all(|n| n.member.as_ref().is_none_or(|m| m.registry().is_none())));
-    w.start(2);
+    w.start_member(2);
     // Crash a founder after the hellos, while the founding configuration is still in flight.
     let is_founded = |w: &World| w.nodes[0].member.as_ref().is_some_and(|m| m.registry().is_some());
     assert!(w.run_until(5_000, is_founded), "{}", log_tail(&w.log));
     w.crash(2);
     w.run_for(3_000);
     assert_eq!(w.leader(), None, "a leader was elected without all founders\n{}", log_tail(&w.log));
-    w.start(2);
+    w.start_member(2);
     assert!(w.run_until(5_000, World::all_members_active), "{}", log_tail(&w.log));
     let false_alarm = |a: &Alarm| matches!(a, Alarm::NotAdmitted { .. });
     assert!(!w.nodes.iter().any(|n| n.alarms.iter().any(false_alarm)), "{}", log_tail(&w.log));
 }
 
 fn session_expiry_and_regrants_share_one_entry() {
-    let mut w = World::with_ticket(21, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(21, 2, 1, FailoverMode::Auto);
     for i in 0..300 {
         let n = ticket_name(&format!("t{i}"));
         let request = w.submit(
@@ -626,9 +631,10 @@ fn session_expiry_and_regrants_share_one_entry() {
     assert!(w.run_until(500, |w| w.nodes[1].services.len() == 301), "{}", log_tail(&w.log));
 }
 
-/// The second removal must wait until leases counted over the original voters have expired.
+/// The second removal must wait one promise duration, so that every lease that rests on a majority
+/// of the original voters has expired (R11).
 fn voter_changes_are_one_promise_apart() {
-    let mut w = World::with_ticket(22, 3, 2, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(22, 3, 2, FailoverMode::Auto);
     w.run_for(2_000);
     w.execute_ok(0, Command::Remove { name: member_name("y") });
     let first = w.now;
@@ -640,19 +646,19 @@ fn voter_changes_are_one_promise_apart() {
 
 /// The site must stop renewing, so that its guard kills the services and the other site takes over.
 fn hung_runner_causes_takeover() {
-    let mut w = World::with_ticket(9, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(9, 2, 1, FailoverMode::Auto);
     w.nodes[0].is_runner_hung = true;
     let t = w.timing.promise.as_millis() as u64;
     assert!(w.run_until(4 * t, |w| w.running_site(WEB) == Some("b")), "{}", log_tail(&w.log));
 }
 
-/// Readiness is sent only on a change or a new connection, so it can arrive before the restarted
-/// member is active.
+/// Peers send their readiness only on a change or a new connection. The restarted member must
+/// therefore keep a report that arrives before it is active.
 fn restarted_member_learns_peer_readiness() {
     for seed in 0..20 {
-        let mut w = World::with_ticket(seed, 2, 1, FailoverMode::Auto);
+        let mut w = World::with_running_ticket(seed, 2, 1, FailoverMode::Auto);
         w.crash(0);
-        w.start(0);
+        w.start_member(0);
         w.run_for(3_000);
         let (now, other) = (w.local_time(0), member_name("b"));
         let eligibility = w.nodes[0].member.as_ref().map(|m| m.check_eligibility(now, WEB, &other));
@@ -660,23 +666,23 @@ fn restarted_member_learns_peer_readiness() {
     }
 }
 
-/// The member of a multi-node site moves to another node. The old instance is still alive and
-/// unaware of the move.
+/// The agent of multi-node site b moves to another node, while the old instance is still alive.
+/// That instance must not answer renewals after its `ActiveUntil` deadline (R19).
 fn relocated_member_ignores_renewals_on_old_node() {
-    let mut w = World::with_ticket(1, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(1, 2, 1, FailoverMode::Auto);
     let deadline = w.local_time(1).holder + ms(300);
     w.step(1, Input::ActiveUntil(deadline));
     w.run_for(250);
-    let mut first = w.nodes[1].member.take().expect("the member is running");
+    let mut old_instance = w.nodes[1].member.take().expect("the member is running");
     w.run_for(100);
-    w.start(1);
+    w.start_member(1);
     let is_renewal = |m: &Message| matches!(m, Message::Renew(_));
     let renewal = (0..1_000).find_map(|_| {
         w.run_for(1);
         w.intercept_messages((0, 1), is_renewal).pop()
     });
     let envelope = renewal.expect("a renews its lease");
-    first.step(w.local_time(1), Input::Received { from: member_name("a"), envelope });
+    old_instance.step(w.local_time(1), Input::Received { from: member_name("a"), envelope });
     let is_response = |effect: &Effect| {
         matches!(
             effect,
@@ -684,18 +690,20 @@ fn relocated_member_ignores_renewals_on_old_node() {
         )
     };
     assert!(
-        !std::iter::from_fn(|| first.poll_effect()).any(|e| is_response(&e)),
+        !std::iter::from_fn(|| old_instance.poll_effect()).any(|e| is_response(&e)),
         "b promises twice"
     );
 }
 
-/// The guest is paused for longer than T, and its clocks do not advance meanwhile.
+/// The holder's virtual machine is paused for longer than a lease, and its clocks do not advance
+/// meanwhile.
 fn paused_guest_raises_clock_alarm() {
-    let mut w = World::with_ticket(10, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(10, 2, 1, FailoverMode::Auto);
     w.run_for(2_000);
     w.pause_guest(0);
     w.run_for(5_000);
-    // Deployments that may pause guests rely on fencing. Clearing the services stands in for that.
+    // The ticket is now at the other site, so the resumed services would overlap with it. Real
+    // deployments prevent that by fencing. Here we clear the services instead.
     w.nodes[0].services.clear();
     w.resume_guest(0);
     let alarmed =
@@ -728,14 +736,9 @@ fn ms(n: u64) -> std::time::Duration {
 /// before the guard has to kill them.
 fn valid_timing_leaves_time_to_stop() {
     let base = Profile::MetroFast.timing();
-    let (renew_every, rtt_max) = (ms(10), ms(5));
-    let timing = Timing {
-        stop_budget: ms(700),
-        wake_up_latency: ms(150),
-        renew_interval: renew_every,
-        rtt_max,
-        ..base
-    };
+    let (renew_interval, rtt_max) = (ms(10), ms(5));
+    let timing =
+        Timing { stop_budget: ms(700), wake_up_latency: ms(150), renew_interval, rtt_max, ..base };
     for seed in 0..100 {
         let Some(mut w) = cluster_with_timing(timing, seed) else { return };
         w.nodes[0].stop_duration = StopDuration::AtBudget;
@@ -750,7 +753,8 @@ fn valid_timing_leaves_time_to_stop() {
     }
 }
 
-/// The worst case: the node's clock is slow by ρ, and the coordinator's clock is fast by ρ.
+/// Tests the worst case: the node's clock is slow and the coordinator's clock is fast, both by the
+/// maximum rate error ρ.
 fn delegated_lease_expires_before_coordinator_lease() {
     let timing = Profile::MetroFast.timing();
     let rho = f64::from(timing.rho_ppm) / 1e6;
@@ -769,7 +773,8 @@ fn valid_timing_tolerates_lost_renewals() {
     let timing = Timing { renew_interval: ms(300), ..Profile::MetroFast.timing() };
     let Some(mut w) = cluster_with_timing(timing, 12) else { return };
     let term = w.latest_terms[&WEB];
-    // The renewals of k periods are lost, whatever their phase.
+    // Cut the holder off for just under `tolerated_losses` renewal intervals. Each round starts at
+    // a different offset within the interval.
     for phase in 0..10 {
         w.run_for(2_000 + phase * 30);
         w.isolate(0);
@@ -793,10 +798,11 @@ fn valid_timing_bounds_takeover_time() {
         w.power_off(0);
         if let Some(l) = w.leader() {
             w.crash(l);
-            w.start(l);
+            w.start_member(l);
         }
         assert!(w.run_until(10_000, |w| w.running_site(WEB) == Some("b")), "{}", log_tail(&w.log));
-        // T on the slowest clock, plus a margin for messages, writes and timers.
+        // 1,010 ms is the promise duration on the slowest clock. The rest is a margin for messages,
+        // writes and timers.
         let elapsed_ms = (w.now - failed_at) / MS;
         assert!(elapsed_ms <= 1_010 + 150, "takeover took {elapsed_ms} ms\n{}", log_tail(&w.log));
     }

@@ -32,16 +32,16 @@ fn member(w: &World, i: usize) -> &Member {
     w.nodes[i].member.as_ref().expect("the member is running")
 }
 
-/// Also returns a copy of the registry, and the session of site a.
+/// Returns the cluster, a copy of its registry, and the session of site a, which holds the ticket.
 fn arbitrator_led_cluster() -> (World, Registry, SessionId) {
-    let mut w = World::with_ticket(65, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(65, 2, 1, FailoverMode::Auto);
     elect_arbitrator(&mut w);
     let registry = member(&w, 0).registry().expect("the cluster is founded").clone();
     let session = registry.newest_open_session(&member_name("a")).expect("site a has a session");
     (w, registry, session)
 }
 
-/// Verifies signatures, and returns only the entry's first event.
+/// Applies `payload` with signature verification, and returns only the first resulting event.
 fn apply_next_entry(registry: &mut Registry, payload: Payload) -> RegistryEvent {
     let entry = Entry {
         index: registry.last_applied().next(),
@@ -62,7 +62,7 @@ macro_rules! assert_event {
 
 pub(super) fn forged_entry_raises_alarm_and_has_no_effect() {
     let (mut w, mut registry, _) = arbitrator_led_cluster();
-    // Not even a site can vouch for a second key.
+    // A second key for an existing member is rejected, even if a site vouches for it.
     let key = SimulatedScheme(w.nodes[1].disk.store_id).public_key();
     let second = MemberKey { member: SITE_A, name: member_name("a"), role: Role::Site, key };
     let (add, vouch) =
@@ -99,7 +99,8 @@ pub(super) fn power_off_proof_requires_site_signature() {
     let vote = member(&w, 1).promises().and_then(|p| p.vote_on(target));
     assert!(vote.is_none(), "R21: b votes while its timer runs");
 
-    // After the lease of site a has lapsed, the leader tries to pass the lapse off as a power-off.
+    // The leader tries to present site b's vote, which says only that the lease has expired, as
+    // proof that site a was powered off.
     let lapsed = FenceVote { voter: SITE_B, target, basis: Proof::Lapsed };
     let leader_vote = FenceVote { voter: ARBITRATOR, target, basis: proof };
     let (signed_by_b, signed_by_y) = (
@@ -146,10 +147,10 @@ pub(super) fn replayed_signature_is_rejected() {
     assert_event!(registry, [first, signed], RegistryEvent::Skipped { .. });
     assert_event!(registry, [second, signed], RegistryEvent::Forged { .. });
 
-    let (incarnation, after) = (Incarnation([7; 16]), registry.last_session_opened_by(SITE_A));
+    let (incarnation, previous) = (Incarnation([7; 16]), registry.last_session_opened_by(SITE_A));
     let open = Op::OpenSession { site: member_name("a"), incarnation, supersedes: None };
     let signed =
-        w.signed_op(0, SITE_A, Statement::Open { incarnation, supersedes: None, previous: after });
+        w.signed_op(0, SITE_A, Statement::Open { incarnation, supersedes: None, previous });
     assert_event!(registry, [open, signed], RegistryEvent::SessionOpened { .. });
     let session = SessionId(registry.last_applied().0);
     let closed = w.signed_op(0, SITE_A, Statement::Close(session));
@@ -199,7 +200,7 @@ pub(super) fn member_refuses_founding_with_wrong_key() {
     w.has_malicious_leader = true;
     w.crash(1);
     w.wipe_store(1);
-    w.start(1);
+    w.start_member(1);
     let mut configuration = registry.configuration().clone();
     configuration.voters.get_mut(&SITE_B).expect("the member is a voter").store =
         w.nodes[1].disk.store_id;
@@ -248,7 +249,7 @@ pub(super) fn snapshot_without_keys_is_rejected() {
     assert!(w.nodes[1].alarms.contains(&Alarm::SnapshotDropsKeys), "R21: b has dropped the keys");
     w.run_for(100);
     w.crash(1);
-    w.start(1);
+    w.start_member(1);
     let key = member(&w, 1).registry().and_then(|registry| registry.member_key(SITE_A));
     assert!(key.is_some(), "the snapshot has reached the disk");
 }

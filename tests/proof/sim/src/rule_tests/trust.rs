@@ -1,6 +1,5 @@
 //! Rule tests for misbehaving or removed members that hold a valid certificate (R20).
 
-use tierce_ticket::registry::Ticket;
 use tierce_ticket::command::Command;
 use tierce_ticket::durable::StoreAge;
 use tierce_ticket::entry::FailoverMode;
@@ -11,14 +10,15 @@ use tierce_ticket::ledger::{AppendEntries, Ledger, LedgerMessage, ReadRound};
 use tierce_ticket::member::{Input, Member, Participation};
 use tierce_ticket::message::{Envelope, Message, RenewRequest, StoreVerdict};
 use tierce_ticket::registry::ActiveGrant;
+use tierce_ticket::registry::Ticket;
 use tierce_ticket::signature::Statement;
 
 use crate::{World, log_tail, member_name};
 
 const WEB: TicketId = TicketId(1);
 
-/// Delivers directly to all other running members, on the connection of node `from`. `claimed_id`
-/// need not be that node's real ID.
+/// Delivers `message` at once to all other running members, as if it came over their connection to
+/// node `from`. `claimed_id` need not be that node's real ID.
 pub(super) fn inject_broadcast(
     w: &mut World,
     from: usize,
@@ -40,7 +40,7 @@ pub(super) fn inject_broadcast(
 /// The other members try to close the session of site a and release its ticket. Then site b tries
 /// to renew that session while site a is cut off.
 pub(super) fn member_cannot_act_for_another_site() {
-    let mut w = World::with_ticket(61, 2, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(61, 2, 1, FailoverMode::Auto);
     let current_grant = |w: &World| {
         let registry =
             w.nodes[0].member.as_ref().and_then(Member::registry).expect("the cluster is founded");
@@ -82,9 +82,9 @@ pub(super) fn member_cannot_act_for_another_site() {
     );
 }
 
-/// A site that was removed still has its certificate.
+/// A removed site still has a valid certificate, so its messages reach the other members.
 pub(super) fn removed_member_cannot_disrupt_cluster() {
-    let mut w = World::with_ticket(62, 3, 1, FailoverMode::Auto);
+    let mut w = World::with_running_ticket(62, 3, 1, FailoverMode::Auto);
     let (_, member_id) =
         w.nodes[2].member.as_ref().and_then(Member::identity).expect("the member is running");
     w.execute_ok(0, Command::Remove { name: member_name("c") });
@@ -122,15 +122,15 @@ pub(super) fn removed_member_cannot_disrupt_cluster() {
         }
     }
 
-    // The removed site replays b's hello with a higher age, to make b look rolled back after a
-    // restart.
+    // The removed site replays site b's hello with inflated store counters, so that b's real store
+    // would look rolled back after a restart.
     let (_, b_id) =
         w.nodes[1].member.as_ref().and_then(Member::identity).expect("the member is running");
     let hello = Message::Hello(hello_of(&w, "b"));
     inject_broadcast(&mut w, 2, b_id, &hello);
     inject_broadcast(&mut w, 2, b_id, &hello);
     w.crash(1);
-    w.start(1);
+    w.start_member(1);
     w.run_for(3_000);
     assert_eq!(w.running_site(WEB), Some("a"), "{}", log_tail(&w.log));
     for node in &w.nodes[..2] {

@@ -1,4 +1,5 @@
-//! A simulated agent: the real runner core, with models of the holder and the guard connection.
+//! A simulated agent: the real state machine that starts and stops services, with models of lease
+//! renewal and of the connection to the guard.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use tierce_ticket::time::HolderTime;
 use super::executor::Job;
 use super::guard::{GuardReply, GuardSocket, TICKET, boot_time};
 use super::host::Host;
-use super::{Case, LedgerModel, TICK, ms};
+use super::{CoveragePoint, LedgerModel, TICK, ms};
 
 const ARM_RETRY_INTERVAL: Duration = ms(100);
 
@@ -37,15 +38,16 @@ enum HolderPhase {
 struct GuardLink {
     /// Identifies the connected guard process. A change means that the guard died or restarted.
     guard_opened_at: Option<Duration>,
-    wanted_term: Option<guard::Term>,
+    term_to_arm: Option<guard::Term>,
     is_armed: bool,
-    arm_at: Option<Duration>,
+    next_arm_request_at: Option<Duration>,
     outbox: VecDeque<guard::Input>,
 }
 
 pub(super) struct Agent {
     runner: TicketStateMachine,
-    /// The actions under way, with their serial numbers.
+    /// The resource actions in progress, each with the serial number that the runner assigned to
+    /// it.
     jobs: Vec<(u64, Job)>,
     link: GuardLink,
     ticket: Option<(Term, HolderPhase)>,
@@ -56,7 +58,7 @@ pub(super) struct Agent {
 
 impl Agent {
     pub(super) fn new(host: &Host) -> Self {
-        let part = |index: usize| ResourceRunPlan {
+        let resource_plan = |index: usize| ResourceRunPlan {
             name: index.to_string(),
             start_timeout: ms(20_000),
             stop_timeout: DEFAULT_STOP_TIMEOUT,
@@ -66,7 +68,7 @@ impl Agent {
             is_cluster: false,
         };
         let plan = TicketRunPlan {
-            resources: (0..host.resources.len()).map(part).collect(),
+            resources: (0..host.resources.len()).map(resource_plan).collect(),
             requires_guard: true,
             stop_budget: host.timing.stop_budget,
             ..TicketRunPlan::default()
@@ -91,7 +93,7 @@ impl Agent {
         !self.jobs.is_empty()
     }
 
-    /// `ledger` is `None` during a cut, and `socket` while there is no guard.
+    /// `ledger` is `None` during a network partition. `socket` is `None` while the guard is dead.
     pub(super) fn tick(
         &mut self,
         host: &mut Host,
@@ -100,9 +102,10 @@ impl Agent {
     ) {
         if host.now > std::mem::replace(&mut self.last_tick_at, host.now) + TICK {
             if self.runner.phase() == RunPhase::Starting && Some(host.now) > self.deadline {
-                host.record_coverage(Case::ThawDuringStart);
+                host.record_coverage(CoveragePoint::ThawDuringStart);
             }
-            // After a freeze, the runner's tasks may run before the holder's.
+            // Advance the jobs one extra step before the lease is checked. When a real agent
+            // resumes from a freeze, its resource actions may also run first.
             self.run_jobs(host);
         }
         self.run_jobs(host);
@@ -119,7 +122,7 @@ impl Agent {
             let was_planned = self.runner.needs_renewals();
             self.step_runner(host, Input::Tick);
             if was_planned && !self.runner.needs_renewals() {
-                host.record_coverage(Case::LapseDuringMove);
+                host.record_coverage(CoveragePoint::LapseDuringMove);
             }
         }
         self.exchange_guard_messages(host, socket);
@@ -138,11 +141,11 @@ impl Agent {
     fn run_jobs(&mut self, host: &mut Host) {
         let mut results = Vec::new();
         self.jobs.retain_mut(|(serial, job)| {
-            let Some(verdict) = job.poll(host) else { return true };
+            let Some(action_result) = job.poll(host) else { return true };
             results.push(Input::ActionFinished {
                 resource_index: job.resource_index,
-                serial: *serial,
-                result: verdict,
+                operation_id: *serial,
+                result: action_result,
             });
             false
         });
@@ -170,9 +173,9 @@ impl Agent {
         ledger.deadline = host.now + host.timing.usable_lease();
         self.deadline = Some(ledger.deadline);
         host.stop_at = Some(self.stop_at(host));
-        if let (Some(_), Some(lease)) = (self.link.wanted_term, self.guard_lease(host)) {
+        if let (Some(_), Some(lease)) = (self.link.term_to_arm, self.guard_lease(host)) {
             self.link.outbox.push_back(guard::Input::RenewAll { lease });
-            self.link.arm_at = (!self.link.is_armed).then_some(host.now);
+            self.link.next_arm_request_at = (!self.link.is_armed).then_some(host.now);
         }
         if self.runner.awaits_renewal(holder_time(host.now)) {
             self.step_runner(host, Input::Tick);
@@ -212,7 +215,7 @@ impl Agent {
             if std::mem::replace(&mut self.link.guard_opened_at, peer).is_some() {
                 self.step_runner(host, Input::GuardLost);
             }
-            (self.link.is_armed, self.link.arm_at) = (false, Some(host.now));
+            (self.link.is_armed, self.link.next_arm_request_at) = (false, Some(host.now));
         }
         let Some(socket) = socket else { return };
         while let Some(reply) = socket.replies.pop_front() {
@@ -222,7 +225,7 @@ impl Agent {
                     self.step_runner(host, Input::ExternalChange);
                 }
                 GuardReply::ArmResult(term, guard::InputOutcome::Accepted)
-                    if self.link.wanted_term == Some(term) =>
+                    if self.link.term_to_arm == Some(term) =>
                 {
                     self.link.is_armed = true;
                     self.step_runner(host, Input::GuardArmed(Term(term.0)));
@@ -231,12 +234,14 @@ impl Agent {
                     _,
                     guard::InputOutcome::Accepted | guard::InputOutcome::InvalidLease,
                 ) => {}
-                GuardReply::ArmResult(..) => self.link.arm_at = Some(host.now + ARM_RETRY_INTERVAL),
+                GuardReply::ArmResult(..) => {
+                    self.link.next_arm_request_at = Some(host.now + ARM_RETRY_INTERVAL);
+                }
             }
         }
         socket.requests.append(&mut self.link.outbox);
-        if self.link.arm_at.take_if(|at| host.now >= *at).is_some()
-            && let (Some(term), Some(lease)) = (self.link.wanted_term, self.guard_lease(host))
+        if self.link.next_arm_request_at.take_if(|at| host.now >= *at).is_some()
+            && let (Some(term), Some(lease)) = (self.link.term_to_arm, self.guard_lease(host))
         {
             socket.requests.push_back(guard::Input::Arm { ticket: TICKET, term, lease });
         }
@@ -255,11 +260,12 @@ impl Agent {
     fn publish_lease(&self, host: &mut Host) {
         let (now, stop_at) = (host.now, self.stop_at(host));
         if self.runner.needs_renewals() {
-            let (term, cut_at) = (self.runner.term().0, stop_at + host.timing.stop_budget);
+            let (term, egress_cutoff_at) =
+                (self.runner.term().0, stop_at + host.timing.stop_budget);
             host.publish_lease(Lease {
                 term,
                 stop_at,
-                egress_cutoff_at: cut_at,
+                egress_cutoff_at,
                 has_unenrolled_dependents: false,
             });
         } else if self.runner.phase() == RunPhase::Stopped {
@@ -274,19 +280,21 @@ impl Agent {
         while let Some(effect) = self.runner.poll_effect() {
             host.log(format_args!("runner: {effect:?}"));
             match effect {
-                Effect::RunAction { resource_index: part, serial, action, timeout, .. } => {
-                    self.jobs.push((serial, Job::new(part, action, timeout)));
+                Effect::RunAction {
+                    resource_index, operation_id: serial, action, timeout, ..
+                } => {
+                    self.jobs.push((serial, Job::new(resource_index, action, timeout)));
                 }
-                Effect::CancelAction { resource_index: part } => {
+                Effect::CancelAction { resource_index } => {
                     if let Some(position) =
-                        self.jobs.iter().position(|(_, job)| job.resource_index == part)
+                        self.jobs.iter().position(|(_, job)| job.resource_index == resource_index)
                     {
                         let (serial, _) = self.jobs.remove(position);
                         self.step_runner(
                             host,
                             Input::ActionFinished {
-                                resource_index: part,
-                                serial,
+                                resource_index,
+                                operation_id: serial,
                                 result: ResourceActionResult::Cancelled,
                             },
                         );
@@ -294,10 +302,10 @@ impl Agent {
                 }
                 Effect::ArmGuard(term) => {
                     host.guarded_term = Some(term.0);
-                    self.link.wanted_term = Some(guard::Term(term.0));
-                    (self.link.is_armed, self.link.arm_at) = (false, Some(host.now));
+                    self.link.term_to_arm = Some(guard::Term(term.0));
+                    (self.link.is_armed, self.link.next_arm_request_at) = (false, Some(host.now));
                 }
-                Effect::DisarmGuard(term) if self.link.wanted_term.take().is_some() => {
+                Effect::DisarmGuard(term) if self.link.term_to_arm.take().is_some() => {
                     let term = guard::Term(term.0);
                     self.link.outbox.push_back(guard::Input::Disarm { ticket: TICKET, term });
                 }
@@ -306,12 +314,12 @@ impl Agent {
                 {
                     host.lapsed_at = None;
                 }
-                Effect::NotifyAgent(LifecycleEvent::Stopped { term, elapsed: took })
+                Effect::NotifyAgent(LifecycleEvent::Stopped { term, elapsed })
                     if self.ticket == Some((term, HolderPhase::Stopping)) =>
                 {
                     self.ticket = Some((term, HolderPhase::Stopped));
-                    if took > host.timing.promise && host.lapsed_at.is_none() {
-                        host.record_coverage(Case::SlowMove);
+                    if elapsed > host.timing.promise && host.lapsed_at.is_none() {
+                        host.record_coverage(CoveragePoint::SlowMove);
                     }
                 }
                 _ => {}

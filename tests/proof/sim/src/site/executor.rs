@@ -9,7 +9,7 @@ use tierce_enforcement::stop::{
 };
 
 use super::host::{ExecutorRecords, Host, ServiceKind, ServicePhase, StopBehavior};
-use super::{Case, ms};
+use super::{CoveragePoint, ms};
 
 const KILL_TIMEOUT: Duration = ms(5_000);
 const SIGTERM_LATENCY: Duration = ms(50);
@@ -18,13 +18,13 @@ const SIGTERM_LATENCY: Duration = ms(50);
 enum JobStage {
     Queued,
     Starting,
-    Stopping { yields_to_kill: bool, is_premature: bool },
+    Stopping { yields_to_kill: bool, races_with_start: bool },
     Terminating { repeats_action: bool },
     Killing { repeats_action: bool },
     RepeatingStop,
 }
 
-/// One action on one resource. It makes progress only while its process runs.
+/// One action on one resource. It advances only when polled, so a frozen agent's jobs stand still.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) resource_index: usize,
@@ -34,7 +34,7 @@ pub(super) struct Job {
     expires_at: Duration,
 }
 
-fn failed_verdict(reason: &str) -> ResourceActionResult {
+fn failed_result(reason: &str) -> ResourceActionResult {
     ResourceActionResult::Failed { reason: reason.to_owned(), is_fatal: false }
 }
 
@@ -56,7 +56,7 @@ impl Job {
         if is_kill_due
             && matches!(self.stage, JobStage::Stopping { .. } | JobStage::Terminating { .. })
         {
-            host.kill_contained(Case::KillByExecutor);
+            host.kill_contained(CoveragePoint::KillByExecutor);
         }
         let resource = &mut host.resources[index];
         match self.stage {
@@ -67,14 +67,14 @@ impl Job {
                 return Some(ResourceActionResult::Ok);
             }
             JobStage::Starting if resource.is_starting() && now < self.expires_at => {}
-            JobStage::Starting => return Some(failed_verdict("start failed")),
-            JobStage::Stopping { yields_to_kill: yields, is_premature } => {
+            JobStage::Starting => return Some(failed_result("start failed")),
+            JobStage::Stopping { yields_to_kill, races_with_start } => {
                 let is_contained = resource.cgroup_state().is_contained;
-                let attempt = if yields && is_kill_due {
+                let attempt = if yields_to_kill && is_kill_due {
                     StopAttemptResult::PreemptedByKill
                 } else {
                     match self.poll_stop_action(host)? {
-                        StopAttemptResult::Succeeded if is_premature => {
+                        StopAttemptResult::Succeeded if races_with_start => {
                             StopAttemptResult::RacedWithStart
                         }
                         attempt => attempt,
@@ -85,7 +85,7 @@ impl Job {
                         return Some(self.finish_stop(host));
                     }
                     StopEscalation::ReturnResult => {
-                        return Some(failed_verdict("the action has failed"));
+                        return Some(failed_result("the action has failed"));
                     }
                     StopEscalation::Terminate => self.terminate(host, false),
                     StopEscalation::TerminateAndRepeat => self.terminate(host, true),
@@ -99,7 +99,7 @@ impl Job {
                 }
             }
             JobStage::Killing { .. } if resource.has_processes => {
-                return (now >= self.expires_at).then(|| failed_verdict("a process survives"));
+                return (now >= self.expires_at).then(|| failed_result("a process survives"));
             }
             JobStage::Killing { repeats_action: true } => {
                 (self.stage, self.expires_at) = (JobStage::RepeatingStop, now + self.timeout);
@@ -107,7 +107,7 @@ impl Job {
             JobStage::Killing { .. } => return Some(self.finish_stop(host)),
             JobStage::RepeatingStop => match self.poll_stop_action(host)? {
                 StopAttemptResult::Succeeded => self.kill(host, false),
-                _ => return Some(failed_verdict("the action has failed again")),
+                _ => return Some(failed_result("the action has failed again")),
             },
         }
         None
@@ -119,21 +119,22 @@ impl Job {
         match self.action {
             Action::Probe | Action::Monitor => Some(self.probe(host)),
             Action::Start => {
-                (resource.records.is_lease_member, resource.records.has_permit) = (true, true);
+                (resource.records.is_under_lease, resource.records.has_start_permit) = (true, true);
                 self.stage = JobStage::Starting;
                 resource.records.has_unfinished_start = true;
                 let has_started = permits_start(host.lease_file, host.now)
                     && host.start_resource(self.resource_index);
-                (!has_started).then(|| failed_verdict("no lease"))
+                (!has_started).then(|| failed_result("no lease"))
             }
             Action::Stop | Action::Drain => {
-                (resource.records.has_permit, resource.records.has_pending_stop) = (false, true);
-                let yields = is_preempted_by_kill(
+                (resource.records.has_start_permit, resource.records.has_pending_stop) =
+                    (false, true);
+                let yields_to_kill = is_preempted_by_kill(
                     resource.cgroup_state(),
                     resource.service.kind == ServiceKind::SystemdUnit,
                 );
-                let is_premature = resource.records.has_unfinished_start;
-                self.stage = JobStage::Stopping { yields_to_kill: yields, is_premature };
+                let races_with_start = resource.records.has_unfinished_start;
+                self.stage = JobStage::Stopping { yields_to_kill, races_with_start };
                 None
             }
         }
@@ -143,7 +144,7 @@ impl Job {
         let resource = &host.resources[self.resource_index];
         match resource.phase {
             ServicePhase::Stopping { .. } if resource.service.lies_in_probes => {
-                host.record_coverage(Case::ProbeLies);
+                host.record_coverage(CoveragePoint::ProbeLies);
             }
             ServicePhase::Up | ServicePhase::Stopping { .. } => return ResourceActionResult::Ok,
             ServicePhase::Down | ServicePhase::Starting { .. } => {}
@@ -151,12 +152,13 @@ impl Job {
         let resource = &host.resources[self.resource_index];
         if resource.has_processes || !is_probe_trustworthy(Some(resource.records.has_pending_stop))
         {
-            return failed_verdict("the service may still be running");
+            return failed_result("the service may still be running");
         }
         ResourceActionResult::NotRunning
     }
 
-    /// The service's own stop action. It does not notice a start that is under way.
+    /// Models the service's own stop script. It wrongly reports success for a service that is still
+    /// starting. Returns `None` until the script ends or times out.
     fn poll_stop_action(&self, host: &mut Host) -> Option<StopAttemptResult> {
         let resource = &mut host.resources[self.resource_index];
         match (resource.phase, resource.service.stop) {
@@ -184,12 +186,12 @@ impl Job {
         if resource.is_starting() {
             resource.dies_at.get_or_insert(host.now + SIGTERM_LATENCY);
         } else if resource.has_processes {
-            host.record_coverage(Case::Leftover);
+            host.record_coverage(CoveragePoint::Leftover);
         }
     }
 
     fn kill(&mut self, host: &mut Host, repeats_action: bool) {
-        host.kill_resource(self.resource_index, Case::KillByExecutor);
+        host.kill_resource(self.resource_index, CoveragePoint::KillByExecutor);
         (self.stage, self.expires_at) =
             (JobStage::Killing { repeats_action }, host.now + KILL_TIMEOUT);
     }
@@ -200,7 +202,7 @@ impl Job {
     }
 }
 
-/// The guard's stop command: all stops in reverse order, and then all probes.
+/// The guard's stop command. It stops the resources in reverse order, and then probes each one.
 #[derive(Debug)]
 pub(super) struct StopCommand {
     starts_at: Duration,
@@ -220,18 +222,15 @@ impl StopCommand {
     pub(super) fn advance(&mut self, host: &mut Host) {
         if host.now >= self.starts_at
             && let Some(job) = self.jobs.last_mut()
-            && let Some(verdict) = job.poll(host)
+            && let Some(result) = job.poll(host)
         {
-            host.log(format_args!(
-                "command: {} of {}: {verdict:?}",
-                job.action, job.resource_index
-            ));
+            host.log(format_args!("command: {} of {}: {result:?}", job.action, job.resource_index));
             let expected = if job.action == Action::Stop {
                 ResourceActionResult::Ok
             } else {
                 ResourceActionResult::NotRunning
             };
-            self.has_failed |= verdict != expected;
+            self.has_failed |= result != expected;
             self.jobs.pop();
         }
     }

@@ -4,14 +4,14 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tierce_containment::TicketDirectory;
-use tierce_guard::core::{BootTime, Effect, Guard, Input, InputOutcome, Report, Term, Ticket};
+use tierce_guard::core::{BootTime, Effect, Guard, GuardReport, Input, InputOutcome, Term, Ticket};
 
 use super::executor::StopCommand;
 use super::host::{Host, LastResort};
-use super::{Case, ms};
+use super::{CoveragePoint, ms};
 
 pub(super) const TICKET: Ticket = Ticket(1);
-/// The delay of the stop command if the agent is running an action on the ticket.
+/// How long the stop command waits for the ticket's lock, which the agent holds during an action.
 const LOCK_WAIT: Duration = ms(500);
 
 pub(super) fn boot_time(instant: Duration) -> BootTime {
@@ -55,10 +55,10 @@ impl GuardProcess {
                 (TICKET, Term(term)),
                 host.lease_file,
                 host.timing.stop_budget,
-                host.have_members_ended(),
+                host.have_leased_resources_ended(),
             )
         {
-            host.record_coverage(Case::GuardInherits);
+            host.record_coverage(CoveragePoint::GuardInherits);
         }
         let socket = GuardSocket { opened_at: host.now, ..GuardSocket::default() };
         Self { core, socket, stop_command: None, is_command_overdue: false }
@@ -85,12 +85,12 @@ impl GuardProcess {
         }
         while let Some(request) = self.socket.requests.pop_front() {
             self.execute_effects(host, is_locked);
-            let verdict = self.core.handle_input(now, request);
-            host.log(format_args!("guard: {request:?}: {verdict:?}"));
+            let outcome = self.core.handle_input(now, request);
+            host.log(format_args!("guard: {request:?}: {outcome:?}"));
             let Input::Arm { term, lease, .. } = request else { continue };
-            self.socket.replies.push_back(GuardReply::ArmResult(term, verdict));
+            self.socket.replies.push_back(GuardReply::ArmResult(term, outcome));
             if let (InputOutcome::StopInProgress, Some((_, command))) =
-                (verdict, &mut self.stop_command)
+                (outcome, &mut self.stop_command)
                 && self.is_command_overdue
                 && now < lease.stop_at
             {
@@ -113,7 +113,7 @@ impl GuardProcess {
                 Effect::PetWatchdog => {
                     host.watchdog_fires_at = Some(host.now + host.timing.watchdog);
                 }
-                Effect::KillContainedCgroups(_) => host.kill_contained(Case::KillByGuard),
+                Effect::KillContainedCgroups(_) => host.kill_contained(CoveragePoint::KillByGuard),
                 Effect::RunStopCommand { term, .. } => {
                     let delay = if is_locked { LOCK_WAIT } else { ms(50) };
                     // The command cannot be loaded while the disk hangs.
@@ -121,7 +121,9 @@ impl GuardProcess {
                     self.stop_command = Some((term, StopCommand::new(host, delay)));
                 }
                 Effect::Reset { term, .. } => self.apply_last_resort(host, term),
-                Effect::Report(Report::Stopped { .. }) => host.record_coverage(Case::StopByGuard),
+                Effect::Report(GuardReport::Stopped { .. }) => {
+                    host.record_coverage(CoveragePoint::StopByGuard);
+                }
                 Effect::Report(_) => {}
             }
         }
@@ -129,18 +131,18 @@ impl GuardProcess {
 
     fn apply_last_resort(&mut self, host: &mut Host, term: Term) {
         let is_complete = host.lease_file.is_some_and(|lease| lease.covers_only_members(term.0));
-        if is_complete && host.have_members_ended() {
-            host.record_coverage(Case::ProofByCgroups);
+        if is_complete && host.have_leased_resources_ended() {
+            host.record_coverage(CoveragePoint::ProofByCgroups);
         } else if host.last_resort == LastResort::Kill {
-            host.kill_contained(Case::KillByGuard);
+            host.kill_contained(CoveragePoint::KillByGuard);
         } else {
-            return host.reset(Case::ResetByGuard);
+            return host.reset(CoveragePoint::ResetByGuard);
         }
-        let command_runs = self.stop_command.is_some();
-        self.is_command_overdue = command_runs;
+        let is_command_running = self.stop_command.is_some();
+        self.is_command_overdue = is_command_running;
         self.core.handle_input(
             boot_time(host.now),
-            Input::DependentsKilled { ticket: TICKET, term, is_command_running: command_runs },
+            Input::DependentsKilled { ticket: TICKET, term, is_command_running },
         );
     }
 }

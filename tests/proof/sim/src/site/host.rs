@@ -8,7 +8,7 @@ use tierce_enforcement::stop::CgroupState;
 use tierce_tests::random::Random;
 use tierce_ticket::timing::Timing;
 
-use super::{Case, Coverage, TICK, ms};
+use super::{Coverage, CoveragePoint, TICK, ms};
 
 const KILL_LATENCY: Duration = ms(20);
 
@@ -75,8 +75,8 @@ pub(super) enum ServicePhase {
 
 #[derive(Debug, Default)]
 pub(super) struct ExecutorRecords {
-    pub(super) is_lease_member: bool,
-    pub(super) has_permit: bool,
+    pub(super) is_under_lease: bool,
+    pub(super) has_start_permit: bool,
     pub(super) has_unfinished_start: bool,
     pub(super) has_pending_stop: bool,
 }
@@ -98,7 +98,7 @@ impl Resource {
     }
 
     pub(super) fn cgroup_state(&self) -> CgroupState {
-        let is_contained = self.records.is_lease_member && self.service.is_contained();
+        let is_contained = self.records.is_under_lease && self.service.is_contained();
         CgroupState { is_contained, is_populated: Some(self.has_processes) }
     }
 
@@ -125,19 +125,20 @@ pub(super) struct Host {
     pub(super) last_resort: LastResort,
     pub(super) resources: Vec<Resource>,
     pub(super) lease_file: Option<Lease>,
-    /// From this time on, the egress rule drops the services' packets.
+    /// From this time on, the firewall drops the services' outgoing packets.
     egress_cut_at: Duration,
     /// The term of the ticket that a new guard must take over.
     pub(super) guarded_term: Option<u64>,
-    /// D − W − B of the last renewal in this boot.
+    /// When the services must begin to stop: the lease deadline minus the watchdog timeout and the
+    /// stop budget (D − W − B). `None` until the first renewal after a boot.
     pub(super) stop_at: Option<Duration>,
-    /// The first `stop_at` that has passed since the services last started.
+    /// When the lease first ran out, by reaching `stop_at`, since the services last started.
     pub(super) lapsed_at: Option<Duration>,
     pub(super) watchdog_fires_at: Option<Duration>,
     /// No process can exit while the disk hangs.
     pub(super) disk_hangs_until: Duration,
     /// The last instant at which the guard was dead or frozen.
-    pub(super) guard_absent_at: Duration,
+    pub(super) guard_last_absent_at: Duration,
     pub(super) was_reset: bool,
     pub(super) coverage: Coverage,
     is_verbose: bool,
@@ -165,7 +166,7 @@ impl Host {
             lapsed_at: None,
             watchdog_fires_at: None,
             disk_hangs_until: Duration::ZERO,
-            guard_absent_at: Duration::ZERO,
+            guard_last_absent_at: Duration::ZERO,
             was_reset: false,
             coverage: Coverage::new(),
             is_verbose,
@@ -178,8 +179,8 @@ impl Host {
         }
     }
 
-    pub(super) fn record_coverage(&mut self, case: Case) {
-        if case != Case::Muted {
+    pub(super) fn record_coverage(&mut self, case: CoveragePoint) {
+        if case != CoveragePoint::Muted {
             self.log(format_args!("{case:?}"));
         }
         *self.coverage.entry(case).or_default() += 1;
@@ -190,7 +191,7 @@ impl Host {
     }
 
     pub(super) fn is_serving(&self) -> bool {
-        // A new agent adopts a service that has ignored its stop.
+        // A service whose stop never ends counts as running, because a new agent adopts it.
         let is_running = |r: &Resource| {
             matches!(r.phase, ServicePhase::Up | ServicePhase::Stopping { until: Duration::MAX })
         };
@@ -202,8 +203,8 @@ impl Host {
     }
 
     /// True only if the cgroup of every resource under the lease proves that it has stopped.
-    pub(super) fn have_members_ended(&self) -> bool {
-        self.resources.iter().all(|r| !r.records.is_lease_member || r.cgroup_state().proves_stop())
+    pub(super) fn have_leased_resources_ended(&self) -> bool {
+        self.resources.iter().all(|r| !r.records.is_under_lease || r.cgroup_state().proves_stop())
     }
 
     pub(super) fn tick(&mut self, random: &mut Random) {
@@ -211,7 +212,7 @@ impl Host {
         let now = self.now;
         self.lapsed_at = self.lapsed_at.or(self.stop_at.filter(|at| now >= *at));
         if self.watchdog_fires_at.is_some_and(|at| now >= at) {
-            self.reset(Case::ResetByWatchdog);
+            self.reset(CoveragePoint::ResetByWatchdog);
         }
         if now < self.disk_hangs_until {
             return;
@@ -220,7 +221,8 @@ impl Host {
             let resource = &mut self.resources[index];
             let Service { kind, starts_itself, .. } = resource.service;
             match resource.phase {
-                // A signal does not undo a system call that is under way.
+                // This arm precedes the check of `dies_at`, so a start can complete despite a
+                // pending kill. A real signal does not undo a system call in progress either.
                 ServicePhase::Starting { until } if now >= until => {
                     resource.phase = ServicePhase::Up;
                     if kind == ServiceKind::Mount {
@@ -243,19 +245,19 @@ impl Host {
     }
 
     fn activate_unit(&mut self, index: usize) {
-        let had_permit = self.resources[index].records.has_permit;
+        let had_permit = self.resources[index].records.has_start_permit;
         if self.start_resource(index) {
-            self.record_coverage(Case::SelfStart);
+            self.record_coverage(CoveragePoint::SelfStart);
         } else if had_permit {
-            self.record_coverage(Case::ExpiredPermit);
+            self.record_coverage(CoveragePoint::ExpiredPermit);
         }
     }
 
     /// Returns `false` if systemd skips the start.
     pub(super) fn start_resource(&mut self, index: usize) -> bool {
         let resource = &mut self.resources[index];
-        resource.records.has_permit &= permits_start(self.lease_file, self.now);
-        if resource.service.kind == ServiceKind::SystemdUnit && !resource.records.has_permit {
+        resource.records.has_start_permit &= permits_start(self.lease_file, self.now);
+        if resource.service.kind == ServiceKind::SystemdUnit && !resource.records.has_start_permit {
             return false;
         }
         assert!(self.stop_at.is_some_and(|at| self.now < at), "PERMIT: a start without a lease");
@@ -267,7 +269,7 @@ impl Host {
         true
     }
 
-    pub(super) fn kill_resource(&mut self, index: usize, case: Case) {
+    pub(super) fn kill_resource(&mut self, index: usize, case: CoveragePoint) {
         let resource = &mut self.resources[index];
         if !resource.has_processes || resource.dies_at.is_some() {
             return;
@@ -281,7 +283,7 @@ impl Host {
         self.record_coverage(case);
     }
 
-    pub(super) fn kill_contained(&mut self, case: Case) {
+    pub(super) fn kill_contained(&mut self, case: CoveragePoint) {
         for index in 0..self.resources.len() {
             if self.resources[index].cgroup_state().is_contained {
                 self.kill_resource(index, case);
@@ -289,12 +291,12 @@ impl Host {
         }
     }
 
-    pub(super) fn reset(&mut self, case: Case) {
+    pub(super) fn reset(&mut self, case: CoveragePoint) {
         self.record_coverage(case);
         let is_recent = |at: Duration| self.now <= at + KILL_LATENCY + 2 * TICK;
-        let is_guard_late = is_recent(self.guard_absent_at);
+        let is_guard_late = is_recent(self.guard_last_absent_at);
         assert!(
-            self.lapsed_at.is_some() || (is_guard_late && case == Case::ResetByWatchdog),
+            self.lapsed_at.is_some() || (is_guard_late && case == CoveragePoint::ResetByWatchdog),
             "NO RESET: a reset under a renewed lease"
         );
         let lacks_proof = is_recent(self.disk_hangs_until) || self.lease_file.is_none();
@@ -309,18 +311,20 @@ impl Host {
         (self.stop_at, self.was_reset) = (None, true);
     }
 
-    /// EXCL. A surviving process can still write to a shared disk. So the egress rule excuses it
-    /// only on a machine without a watchdog, and only until a guard has been back for one stop
-    /// budget.
-    pub(super) fn assert_no_effect(&mut self) {
+    /// Asserts that the machine has no effect while the other site runs the services (EXCL).
+    ///
+    /// A process whose packets are dropped can still write to a shared disk. Such a process is
+    /// therefore tolerated only on a machine without a watchdog, and only while the guard is absent
+    /// or for one stop budget after its return.
+    pub(super) fn assert_no_effect_after_takeover(&mut self) {
         let is_muted = self.last_resort != LastResort::Watchdog
-            && self.now <= self.guard_absent_at + self.timing.stop_budget + TICK
+            && self.now <= self.guard_last_absent_at + self.timing.stop_budget + TICK
             && self.now >= self.egress_cut_at;
         for Resource { service: Service { kind, .. }, has_processes, records, .. } in
             &self.resources
         {
             assert!(
-                !has_processes || (is_muted && records.is_lease_member),
+                !has_processes || (is_muted && records.is_under_lease),
                 "EXCL: a process ({kind:?}) runs after the takeover"
             );
         }
@@ -329,7 +333,7 @@ impl Host {
             "EXCL: an effect outside the cgroups outlasts the takeover"
         );
         if self.resources.iter().any(|resource| resource.has_processes) {
-            self.record_coverage(Case::Muted);
+            self.record_coverage(CoveragePoint::Muted);
         }
     }
 }

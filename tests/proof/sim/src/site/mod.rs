@@ -1,8 +1,9 @@
-//! Simulates one machine with misbehaving services, using the real runner and guard cores.
+//! Simulates one machine with misbehaving services, using the real state machines of the service
+//! runner ([`tierce_enforcement`]) and the guard ([`tierce_guard::core`]).
 //!
-//! The cores are [`tierce_enforcement`] and [`tierce_guard::core`]. The kernel, the services and
-//! the drivers around the cores are models. The ledger is reduced to its worst case: another site
-//! starts at the very instant of the deadline D, or of the release.
+//! The kernel, the services and the code that drives the state machines are models. The ledger is
+//! reduced to its worst case: another site starts the services at the very instant at which the
+//! lease ends or the ticket is released.
 //!
 //! A run panics if it breaks one of these invariants:
 //! - EXCL: the machine has no effect while the other site runs.
@@ -12,7 +13,8 @@
 //! - NO RESET: a working guard resets no machine under a renewed lease, or for contained services.
 //! - RECOVERY: services that can stop run again after the faults.
 //!
-//! Each run has only those faults that docs/safety.md promises to cover with its last resort.
+//! Each run picks a last resort for the guard, and injects only the faults that this last resort
+//! covers according to docs/safety.md.
 
 mod agent;
 mod executor;
@@ -38,30 +40,32 @@ const fn ms(count: u64) -> Duration {
 
 macro_rules! cases {
     ($($(#[$doc:meta])+ $name:ident,)+) => {
-        /// A situation that the seeds must reach, or else the invariants would prove little.
+        /// A situation that at least one seed must reach, to show that the invariants were tested
+        /// in it.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Case { $($(#[$doc])+ $name,)+ }
+        pub enum CoveragePoint { $($(#[$doc])+ $name,)+ }
 
-        impl Case {
+        impl CoveragePoint {
             pub const ALL: &[Self] = &[$(Self::$name,)+];
         }
     };
 }
 
 cases! {
-    /// The other site has started after a lapse.
+    /// The lease has expired, so the other site has started the services.
     Takeover,
     /// A planned stop has outlasted a whole lease, and has ended with a release.
     SlowMove,
     /// The lease has run out during a planned stop.
     LapseDuringMove,
-    /// A stop has killed a process.
+    /// The executor has killed a process in order to stop a resource.
     KillByExecutor,
     /// The guard has killed a process.
     KillByGuard,
-    /// The guard's command has confirmed a stop.
+    /// The guard's stop command has confirmed that the services are stopped.
     StopByGuard,
-    /// Empty cgroups have spared the machine its last resort.
+    /// The guard has skipped its last resort, because empty cgroups proved that the services had
+    /// ended.
     ProofByCgroups,
     /// A new guard has taken over the ticket of a dead one.
     GuardInherits,
@@ -69,24 +73,27 @@ cases! {
     ResetByGuard,
     /// The watchdog has reset the machine.
     ResetByWatchdog,
-    /// Only the egress rule has kept a surviving process from having an effect.
+    /// A process has survived the takeover, and only the firewall rule that drops its outgoing
+    /// packets has kept it from having an effect.
     Muted,
     /// A probe has reported a running service as stopped.
     ProbeLies,
-    /// A successful stop action has left a process.
+    /// A process was still running after a successful stop action.
     Leftover,
-    /// A unit has started by itself under the lease.
+    /// systemd has activated a unit on its own, as for a socket or timer, while the lease was
+    /// valid.
     SelfStart,
-    /// A unit has tried to start by itself with a permit whose lease had expired.
+    /// systemd has tried to activate a unit on its own, but the unit's permission to start had
+    /// expired with the lease.
     ExpiredPermit,
-    /// An agent has woken in the middle of a start, after the takeover.
+    /// An agent that was frozen while starting the services has resumed after the lease deadline.
     ThawDuringStart,
     /// The services have run again after all faults.
     Recovery,
 }
 
 /// How often each case has occurred.
-pub type Coverage = BTreeMap<Case, u64>;
+pub type Coverage = BTreeMap<CoveragePoint, u64>;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -119,7 +126,8 @@ struct SiteSim {
     ledger: LedgerModel,
     agent: Option<Agent>,
     guard: Option<GuardProcess>,
-    /// A new guard needs the lease file, so a run loses either that file or its guard.
+    /// If true, this run may delete the lease file but never kills the guard. The two faults are
+    /// not combined, because a restarted guard needs that file.
     loses_lease_file: bool,
     partitioned_until: Duration,
     /// Until this time the agent is frozen, or dead if `agent` is `None`.
@@ -156,7 +164,8 @@ impl SiteSim {
             ServiceKind::EscapingDaemon,
             ServiceKind::Mount,
         ];
-        // C5 requires a reset as the last resort for uncontained services.
+        // Services that are not contained require a reset as the last resort (rule C5). So `Kill`
+        // is tested only with the first two kinds, which are contained.
         let kinds = if last_resort == LastResort::Kill { &kinds[..2] } else { &kinds };
         let services = (0..random.range_inclusive(1, 3)).map(|_| {
             let slow = Takes(random.pick(&[ms(700), ms(1_500), ms(9_000), ms(60_000)]));
@@ -267,10 +276,10 @@ impl SiteSim {
         }
         if self.ledger.is_held_locally && host.now >= self.ledger.deadline {
             self.ledger.is_held_locally = false;
-            host.record_coverage(Case::Takeover);
+            host.record_coverage(CoveragePoint::Takeover);
         }
         if !self.ledger.is_held_locally {
-            host.assert_no_effect();
+            host.assert_no_effect_after_takeover();
         }
     }
 
@@ -289,7 +298,7 @@ impl SiteSim {
             let is_locked = self.agent.as_ref().is_some_and(Agent::has_running_jobs);
             self.guard.get_or_insert_with(|| GuardProcess::new(host)).tick(host, is_locked);
         } else {
-            host.guard_absent_at = host.now;
+            host.guard_last_absent_at = host.now;
         }
         if let Some(guard) = &mut self.guard {
             guard.advance_stop_command(host);
@@ -309,7 +318,7 @@ impl SiteSim {
                 && self.ledger.is_held_locally
                 && !self.ledger.is_moving
             {
-                return self.host.record_coverage(Case::Recovery);
+                return self.host.record_coverage(CoveragePoint::Recovery);
             }
         }
         panic!("RECOVERY: the services stay down");

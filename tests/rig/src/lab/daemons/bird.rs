@@ -1,5 +1,6 @@
-//! Configures BIRD 2. MED carries the term, so it is compared across all neighbours. Graceful
-//! restart is off.
+//! Configures BIRD 2. Tierce encodes the ticket's term in the BGP MED attribute, so the router must
+//! compare MEDs across all neighbours. Graceful restart is off, because it would keep the route of
+//! a dead site.
 //!
 //! A router can stand in for a site without Tierce: `birdc enable service` enables a static
 //! protocol that announces the service address.
@@ -19,7 +20,8 @@ pub(super) fn configure(context: &NodeContext<'_>) -> Result<BootSteps> {
 }
 
 fn render_config(context: &NodeContext<'_>) -> String {
-    let (place, asn) = (context.planned_node(), context.planned_node().asn.unwrap_or_default());
+    let (planned_node, asn) =
+        (context.planned_node(), context.planned_node().asn.unwrap_or_default());
     let hold_secs = context.plan.hold_time.as_secs();
     let mut config = format!(
         "log stderr all;\nrouter id {};\n\
@@ -28,10 +30,10 @@ fn render_config(context: &NodeContext<'_>) -> String {
          protocol kernel {{ ipv4 {{\n  import none;\n  \
          export where source != RTS_DEVICE && source != RTS_STATIC;\n}}; }}\n\
          protocol static service {{ disabled; ipv4; route {}/32 blackhole; }}\n",
-        place.ip(),
+        planned_node.ip(),
         context.plan.service.address,
     );
-    let bfd_ms = place.config.bfd_interval.as_millis();
+    let bfd_ms = planned_node.config.bfd_interval.as_millis();
     if bfd_ms > 0 {
         let _ = writeln!(
             config,

@@ -14,7 +14,7 @@ use crate::lab::topology::LabNodeKind;
 pub(super) const NAMED: &str = "/usr/sbin/named";
 pub(super) const KNOTD: &str = "/usr/sbin/knotd";
 pub(super) const UNBOUND: &str = "/usr/sbin/unbound";
-/// Has no trailing dot.
+/// The lab's DNS zone. Users append the trailing dot where they need an absolute name.
 pub(super) const ZONE: &str = "lab.test";
 
 impl NodeContext<'_> {
@@ -40,8 +40,8 @@ impl NodeContext<'_> {
         for name in authorities {
             let _ = writeln!(text, "@ IN NS {name}.{ZONE}.");
         }
-        for place in &self.plan.nodes {
-            let _ = writeln!(text, "{} IN A {}", place.name, place.ip());
+        for planned_node in &self.plan.nodes {
+            let _ = writeln!(text, "{} IN A {}", planned_node.name, planned_node.ip());
         }
         let path = self.file_path("zone");
         let written = std::fs::write(&path, text);

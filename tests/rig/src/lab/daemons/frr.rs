@@ -1,9 +1,11 @@
-//! Configures FRR: zebra, bgpd, and optionally ospfd and bfdd. The daemons start unconfigured and
-//! vtysh loads the file, because a daemon stops reading at the first section it does not know.
+//! Configures FRR: zebra, bgpd, and optionally ospfd and bfdd. The daemons start unconfigured, and
+//! vtysh then loads `frr.conf`. A daemon that read this shared file itself would stop at the first
+//! section it does not know.
 //!
 //! Differences from FRR's defaults:
 //!
-//! - MED carries the term, so it is compared across all neighbours and a missing MED ranks worst.
+//! - MEDs are compared across all neighbours, and a missing MED ranks worst, because Tierce encodes
+//!   the ticket's term in that BGP attribute.
 //! - Graceful restart is off, because it would keep the route of a dead site.
 //! - OSPF throttling is reduced. By default a second change of an LSA within one second is dropped,
 //!   and only received again after five.
@@ -27,7 +29,8 @@ pub(super) fn configure(context: &NodeContext<'_>) -> Result<BootSteps> {
         DaemonSpec::new(name, path, &args).with_readiness_check(ReadinessCheck::UnixSocket(vty))
     };
     let mut daemons = vec![
-        // FRR 10.3 loses its connected routes if a client of zserv.api leaves during its start.
+        // Check readiness on the vty socket, not on zserv.api. zebra in FRR 10.3 loses its
+        // connected routes if a zserv.api client disconnects during startup.
         daemon("zebra", ZEBRA, "/run/frr/zebra.vty"),
         daemon("bgpd", BGPD, "/run/frr/bgpd.vty"),
     ];
@@ -37,7 +40,8 @@ pub(super) fn configure(context: &NodeContext<'_>) -> Result<BootSteps> {
     if !context.planned_node().config.bfd_interval.is_zero() {
         daemons.push(daemon("bfdd", BFDD, "/run/frr/bfdd.vty"));
     }
-    // The daemons drop privileges before they create their sockets.
+    // The user frr must own /run/frr, because the daemons drop privileges before they create their
+    // sockets there.
     let setup_script = "install -d -o frr -g frr /run/frr";
     Ok(BootSteps {
         setup_script,
@@ -47,10 +51,10 @@ pub(super) fn configure(context: &NodeContext<'_>) -> Result<BootSteps> {
 }
 
 fn render_config(context: &NodeContext<'_>) -> String {
-    let (place, id) = (context.planned_node(), context.planned_node().ip());
+    let (planned_node, id) = (context.planned_node(), context.planned_node().ip());
     let hold_secs = context.plan.hold_time.as_secs();
-    let mut config = format!("hostname {}\n", place.name);
-    let bfd_ms = place.config.bfd_interval.as_millis();
+    let mut config = format!("hostname {}\n", planned_node.name);
+    let bfd_ms = planned_node.config.bfd_interval.as_millis();
     if bfd_ms > 0 {
         let _ = write!(
             config,
@@ -70,7 +74,7 @@ fn render_config(context: &NodeContext<'_>) -> String {
         "router bgp {}\n bgp router-id {id}\n no bgp ebgp-requires-policy\n \
          no bgp network import-check\n bgp always-compare-med\n \
          bgp bestpath med missing-as-worst\n timers bgp {} {hold_secs}\n",
-        place.asn.unwrap_or_default(),
+        planned_node.asn.unwrap_or_default(),
         (hold_secs / 3).max(1),
     );
     let mut families = String::new();
@@ -90,7 +94,7 @@ fn render_config(context: &NodeContext<'_>) -> String {
         }
     }
     let _ = write!(config, " address-family ipv4 unicast\n{families} exit-address-family\nexit\n");
-    if place.config.ospf {
+    if planned_node.config.ospf {
         let _ = write!(
             config,
             "router ospf\n ospf router-id {id}\n timers throttle spf 0 20 200\n \

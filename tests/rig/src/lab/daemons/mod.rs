@@ -87,8 +87,8 @@ impl<'a> NodeContext<'a> {
         self.node_dir().join(file).display().to_string()
     }
 
-    /// Returns the path to load. If the node has a `startup-config`, returns that and writes
-    /// nothing.
+    /// Writes `text` to `file` in the node's directory, and returns the path. If the topology gives
+    /// the node a `startup-config`, returns that path instead and writes nothing.
     fn write_config(&self, file: &str, text: &str) -> Result<String> {
         if let Some(custom_config) = &self.planned_node().config.startup_config {
             return Ok(custom_config.display().to_string());
@@ -141,8 +141,8 @@ pub(super) fn configure_node(context: &NodeContext<'_>) -> Result<BootSteps> {
 }
 
 /// Returns pairs of an executable's path and the Debian package that provides it.
-fn required_programs(place: &PlannedNode) -> &'static [(&'static str, &'static str)] {
-    match (place.config.kind, place.config.daemon_or_default()) {
+fn required_programs(planned_node: &PlannedNode) -> &'static [(&'static str, &'static str)] {
+    match (planned_node.config.kind, planned_node.config.daemon_or_default()) {
         (LabNodeKind::Router, Some(DaemonKind::Bird)) => &[(bird::BIRD, "bird2")],
         (LabNodeKind::Router, _) => &[(frr::BGPD, "frr"), (frr::VTYSH, "frr")],
         (LabNodeKind::NameServer, Some(DaemonKind::Knot)) => &[(dns::KNOTD, "knot")],

@@ -43,12 +43,13 @@ pub(in crate::lab) fn provision_cluster(
 fn cluster_builder(plan: &NetworkPlan, lab_dir: &Path) -> ClusterBuilder {
     let mut builder =
         ClusterBuilder::new("lab", "metro-fast").placement(Placement::Machines, lab_dir);
-    for place in
+    for planned_node in
         plan.nodes_of_kind(LabNodeKind::Site).chain(plan.nodes_of_kind(LabNodeKind::Arbitrator))
     {
-        let is_site = place.config.kind == LabNodeKind::Site;
+        let is_site = planned_node.config.kind == LabNodeKind::Site;
         let kind = if is_site { MemberKind::SingleMachine } else { MemberKind::Arbitrator };
-        builder = builder.member(&place.name, kind, &[SocketAddrV4::new(place.ip(), PORT)]);
+        builder =
+            builder.member(&planned_node.name, kind, &[SocketAddrV4::new(planned_node.ip(), PORT)]);
     }
     builder.private_ocf_root().set("control", CONTROL_SOCKET).set("metrics", "127.0.0.1:9931")
 }
@@ -65,12 +66,14 @@ pub(super) fn configure_arbitrator(context: &NodeContext<'_>) -> Result<BootStep
 
 pub(super) fn configure_site(context: &NodeContext<'_>) -> Result<BootSteps> {
     let path = |name| context.programs.path(name).map(|path| path.display().to_string());
-    let place = context.planned_node();
+    let planned_node = context.planned_node();
     let builder =
         cluster_builder(context.plan, context.lab_dir).guard("kill", &[&path("tierce-guard")?]);
     let file = context.write_config(
         "agent.toml",
-        &builder.append_toml(&render_ticket_config(context, place)).render(&place.name),
+        &builder
+            .append_toml(&render_ticket_config(context, planned_node))
+            .render(&planned_node.name),
     )?;
     let agent = DaemonSpec::new("agent", &path("tierce-agent")?, &["run", "--config", &file]);
     Ok(BootSteps::single_daemon(
@@ -78,13 +81,13 @@ pub(super) fn configure_site(context: &NodeContext<'_>) -> Result<BootSteps> {
     ))
 }
 
-fn render_ticket_config(context: &NodeContext<'_>, place: &PlannedNode) -> String {
+fn render_ticket_config(context: &NodeContext<'_>, planned_node: &PlannedNode) -> String {
     let service = &context.plan.service;
-    let (ticket, address, ip) = (&service.ticket, service.address, place.ip());
-    let interface = place.interfaces.first().map_or("lo", |p| &p.name);
+    let (ticket, address, ip) = (&service.ticket, service.address, planned_node.ip());
+    let interface = planned_node.interfaces.first().map_or("lo", |p| &p.name);
     let (log, listen_address) =
         (context.file_path("service"), format!("{address}:{}", service.port));
-    let params = [("log", &*log), ("site", &place.name), ("answer", &listen_address)];
+    let params = [("log", &*log), ("site", &planned_node.name), ("answer", &listen_address)];
     let mut text = format!(
         "{}\n[ticket.address]\nip = \"{address}\"\ninterface = \"{interface}\"\n\
          gate = \"preferred\"\n",
@@ -110,7 +113,8 @@ fn render_ticket_config(context: &NodeContext<'_>, place: &PlannedNode) -> Strin
         );
     }
     let router = context.bgp_neighbors().into_iter().find(|neighbor| neighbor.is_router);
-    if let Some((BgpNeighbor { address: peer, asn: peer_as, .. }, local_as)) = router.zip(place.asn)
+    if let Some((BgpNeighbor { address: peer, asn: peer_as, .. }, local_as)) =
+        router.zip(planned_node.asn)
     {
         let _ = write!(
             text,

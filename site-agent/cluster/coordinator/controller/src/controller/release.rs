@@ -1,8 +1,8 @@
 //! Stops the resources of lost tickets. These releases have their own graph, which waits for no
 //! other work.
 //!
-//! Regular transitions run in parallel and skip the affected families, as they do for a slow
-//! operation.
+//! Regular transitions run in parallel. They leave out the *families* of the resources being
+//! released, which are the groups of resources that can affect each other.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -85,7 +85,8 @@ impl Controller {
                 }
             };
             self.effects.push_back(Effect::Notify(event));
-            // The other consequences of the loss are not part of the release, and wait for a plan.
+            // A release only stops the ticket's resources. Anything else that follows from the loss
+            // needs a regular plan.
             self.invalidate_plan("a ticket was lost".to_owned());
         }
         if !releases.tickets.is_empty() {
@@ -93,8 +94,8 @@ impl Controller {
         }
     }
 
-    /// Release jobs ignore the concurrency limits. Returns true if one completed immediately, so
-    /// that more may be ready.
+    /// Dispatches the release jobs that are ready, regardless of the concurrency limits. Returns
+    /// true if one completed immediately, in which case more may be ready.
     fn dispatch_release_jobs(&mut self, now: Duration, releases: &mut ActiveReleases) -> bool {
         let graph = &mut releases.graph;
         graph.complete_pseudo_jobs(|_| true);
@@ -102,7 +103,7 @@ impl Controller {
         let ready: Vec<usize> = graph.ready_jobs().collect();
         for &index in &ready {
             let job = graph.job(index).clone();
-            if self.resolve_conflict(index, &job, graph) {
+            if self.resolve_operation_conflict(index, &job, graph) {
                 continue;
             }
             if let (JobKind::Fence { .. }, Some(node)) = (&job.kind, &job.node)
@@ -112,7 +113,7 @@ impl Controller {
                 continue;
             }
             graph.mark_running(index);
-            if self.dispatch(now, None, &job) {
+            if self.dispatch_job(now, None, &job) {
                 graph.mark_done(index);
             } else if let Some(call) = self.pending_calls.get_mut(&CallId(self.last_call_id)) {
                 call.release_job = Some(index);
@@ -122,10 +123,15 @@ impl Controller {
         ready.iter().any(|index| graph.is_job_done(*index))
     }
 
-    /// Returns true if another operation of the job's resource is running on that node, so the job
-    /// must not be dispatched. The job adopts an identical operation, waits for a stop, and
-    /// interrupts anything else.
-    fn resolve_conflict(&mut self, index: usize, job: &Job, graph: &mut JobGraph) -> bool {
+    /// Returns true if the job must not be dispatched, because another operation of its resource is
+    /// running on that node. If that operation does the same as the job, its result counts for the
+    /// job. Otherwise the job waits for it, and interrupts it unless it is a stop.
+    fn resolve_operation_conflict(
+        &mut self,
+        index: usize,
+        job: &Job,
+        graph: &mut JobGraph,
+    ) -> bool {
         let JobKind::Operation(operation) = &job.kind else { return false };
         let record = &operation.record;
         let same_resource = |call: &PendingCall| {
@@ -138,7 +144,8 @@ impl Controller {
         };
         let task = call.operation.as_ref().map(|op| op.task);
         if record.task == Task::Notify && matches!(task, Some(Task::Stop | Task::Demote)) {
-            // An earlier plan has sent this notification. Interrupting a stop would get the node
+            // The stop or demotion is already running, so an earlier plan has sent the notification
+            // that precedes it. Skip the job, because interrupting a stop would get the node
             // fenced.
             graph.mark_done(index);
         } else if task == Some(record.task) && !call.is_recurring {
@@ -148,8 +155,9 @@ impl Controller {
             }
         } else if !call.blocks_release {
             call.blocks_release = true;
-            // A probe can conflict with a stop if the guard or a cleanup has erased the resource's
-            // history.
+            // A stop is never interrupted, because its failure would get the node fenced. The
+            // release can meet one with a probe, if the guard or a cleanup has erased the
+            // resource's history.
             if task != Some(Task::Stop) {
                 let (call, node) = (*id, record.node.clone());
                 self.effects.push_back(Effect::Interrupt { call, node });

@@ -1,7 +1,8 @@
-//! Slow operations of an outdated plan. The next plan runs in parallel to them.
+//! Lets a new plan run while slow operations of an outdated plan are still in progress.
 //!
-//! That plan cannot know how they will end. So it leaves their families alone, and another plan
-//! follows when all operations of a family have ended.
+//! The new plan cannot know how those operations will end. So it skips each affected *family*, a
+//! group of resources that can affect each other. Another plan follows once all operations of a
+//! family have ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,13 +38,13 @@ impl BusyFamily {
 
 /// The remainder of an outdated plan: the notifications that must follow its slow operations.
 #[derive(Debug)]
-pub(super) struct PlanTail {
+pub(super) struct OutdatedPlanTail {
     graph: JobGraph,
     job_by_call: BTreeMap<CallId, usize>,
     pub(super) lost_nodes: BTreeSet<String>,
 }
 
-impl PlanTail {
+impl OutdatedPlanTail {
     pub(super) fn complete_call(&mut self, call: CallId) {
         if let Some(index) = self.job_by_call.remove(&call) {
             self.graph.mark_done(index);
@@ -51,7 +52,9 @@ impl PlanTail {
     }
 }
 
-/// Jobs with infinite priority run even if their plan is outdated, unless their node is lost.
+/// Returns true if the job must run even after its plan is outdated. The scheduler marks such jobs,
+/// like the notifications after a clone action, with infinite priority. Jobs on lost nodes never
+/// run.
 pub(super) fn survives_replan(job: &Job, lost_nodes: &BTreeSet<String>) -> bool {
     job.priority >= INFINITY && job.node.as_ref().is_none_or(|node| !lost_nodes.contains(node))
 }
@@ -76,7 +79,7 @@ impl Controller {
             }
         }
         if !calls.is_empty() && graph.has_waiting(|job| survives_replan(job, &self.lost_nodes)) {
-            self.plan_tails.push(PlanTail {
+            self.plan_tails.push(OutdatedPlanTail {
                 graph,
                 job_by_call: calls,
                 lost_nodes: self.lost_nodes.clone(),
@@ -84,7 +87,8 @@ impl Controller {
         }
     }
 
-    /// Drops the pending notifications of these families, because they could block the release.
+    /// Cancels the unsent notifications of outdated plans for the `released` families, because they
+    /// could delay the release of a ticket.
     pub(super) fn cancel_tail_notifications(&mut self, released: &BTreeSet<FamilyId>) {
         let family = |job: &Job| self.families.family_of(job.resource.as_ref()?);
         for tail in &mut self.plan_tails {
@@ -97,7 +101,7 @@ impl Controller {
         if !self.lost_tickets.is_empty() && self.releases.is_none() {
             return; // the release is not planned yet, so any notification might block it
         }
-        for PlanTail { mut graph, job_by_call: mut calls, lost_nodes } in
+        for OutdatedPlanTail { mut graph, job_by_call: mut calls, lost_nodes } in
             std::mem::take(&mut self.plan_tails)
         {
             let is_required = |job: &Job| survives_replan(job, &lost_nodes);
@@ -108,7 +112,7 @@ impl Controller {
                 };
                 let Some(index) = graph.ready_jobs().find(is_startable) else { break };
                 graph.mark_running(index);
-                if self.dispatch(now, None, graph.job(index)) {
+                if self.dispatch_job(now, None, graph.job(index)) {
                     graph.mark_done(index);
                 } else {
                     calls.insert(CallId(self.last_call_id), index);
@@ -118,7 +122,7 @@ impl Controller {
             let queued = !self.pending_calls.is_empty()
                 && graph.ready_jobs().any(|index| is_required(graph.job(index)));
             if queued || !calls.is_empty() && graph.has_waiting(is_required) {
-                self.plan_tails.push(PlanTail { graph, job_by_call: calls, lost_nodes });
+                self.plan_tails.push(OutdatedPlanTail { graph, job_by_call: calls, lost_nodes });
             }
         }
         if !self.held_families.is_empty() && !self.held_families.is_subset(&self.busy_families()) {
@@ -140,15 +144,16 @@ impl Controller {
         earlier.chain(self.releases.iter().flat_map(ActiveReleases::busy_families)).collect()
     }
 
-    /// Holds every job that depends on the outcome of work that is still in progress.
+    /// Builds the graph of a new plan, and blocks each job that may depend on unfinished work of a
+    /// release or an earlier plan.
     pub(super) fn build_graph_with_holds(&mut self, jobs: Vec<Job>) -> JobGraph {
         self.held_families = self.busy_families();
         if self.held_families.is_empty() {
             return JobGraph::new(jobs, None);
         }
         let busy: BTreeSet<FamilyId> = self.held_families.iter().map(|busy| busy.family).collect();
-        // If one job is on a remote node with a busy connection, hold its whole family, which may
-        // be moving to that node.
+        // If a job runs on a remote node whose connection resource is busy, the job's whole family
+        // is blocked. Otherwise a resource that moves there could be stopped without being started.
         let planned = jobs.iter().filter_map(|job| BusyFamily::for_job(&self.families, job));
         let behind =
             planned.filter(|job| job.family.is_some() && busy.contains(&job.connection_family));

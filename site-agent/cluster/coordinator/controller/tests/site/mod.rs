@@ -109,20 +109,20 @@ impl SimulatedSite {
     }
 
     /// Records the OCF exit code `rc` in the CIB, then informs the controller.
-    pub fn finish_operation(&mut self, call: CallId, rc: i32, ended: Option<OpStatus>) {
+    pub fn finish_operation(&mut self, call: CallId, rc: i32, execution_status: Option<OpStatus>) {
         let Some(PendingCommand::Operation(operation)) = self.pending.remove(&call) else { return };
         let (reason, now) = (String::new(), self.wall_time.epoch_seconds());
-        let ending = OperationResult {
+        let result = OperationResult {
             rc,
-            execution_status: ended,
+            execution_status,
             exit_reason: reason,
             duration_ms: 5,
             finished_at: now,
             extra_attributes: Vec::new(),
             exempt_from_fail_count: false,
         };
-        self.write_status(&operation.completion_changes(&ending));
-        self.step(Input::CallFinished { call, succeeded: operation.succeeded(&ending) });
+        self.write_status(&operation.completion_changes(&result));
+        self.step(Input::CallFinished { call, succeeded: operation.succeeded(&result) });
     }
 
     /// The command succeeds unless it is listed in `failing_commands`.
@@ -174,7 +174,10 @@ impl SimulatedSite {
     }
 
     pub fn pending_call_for(&self, rsc: &str) -> CallId {
-        let is_for_resource = |command: &PendingCommand| matches!(command, PendingCommand::Operation(o) if o.record.rsc == rsc);
+        let is_for_resource = |command: &PendingCommand| match command {
+            PendingCommand::Operation(o) => o.record.rsc == rsc,
+            _ => false,
+        };
         *self.pending.iter().find(|(_, command)| is_for_resource(command)).expect(rsc).0
     }
 }

@@ -7,7 +7,8 @@ use tierce_cib::values::INFINITY;
 use tierce_remedy::{Remedy, Tierce, remedy};
 use tierce_scheduler::{Explanation, NodeExplanation, NodeOutcome, UnusableReason};
 
-/// Causes sort before their effects, and only the first reason is reported.
+/// Why a resource is not serving. If several reasons apply, only the earliest variant is reported,
+/// so causes are declared before their effects.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DownReason {
     NodeLost { node: String },
@@ -33,9 +34,9 @@ impl DownReason {
         let reason = |node: &NodeExplanation| match node.outcome {
             NodeOutcome::NotConsidered => explanation.placement_reason.to_owned(),
             NodeOutcome::Unusable(cause) => cause.to_string(),
-            fate => {
+            outcome => {
                 let ban = node.contributions.iter().rev().find(|part| part.score <= -INFINITY);
-                ban.map_or_else(|| fate.to_string(), |part| part.source.to_string())
+                ban.map_or_else(|| outcome.to_string(), |part| part.source.to_string())
             }
         };
         let reasons: BTreeSet<String> = explanation.nodes.iter().map(reason).collect();

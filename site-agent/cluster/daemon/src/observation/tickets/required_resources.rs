@@ -25,8 +25,8 @@ pub(super) struct RequiredResources {
     /// Resource and node of each pending start, stop, promotion or demotion.
     pending_role_changes: BTreeSet<(String, String)>,
     without_carrier: Vec<AddressWithoutCarrier>,
-    /// The fail counts of these resources are not reported, because the operator has set a rule for
-    /// them.
+    /// The resources with a `migration-threshold` or `on-fail=ignore`. Their fail counts are not
+    /// reported, because the operator has already decided how their failures are handled.
     with_failure_policy: BTreeSet<String>,
 }
 
@@ -38,7 +38,8 @@ fn resources_with_failure_policy(doc: &Document) -> BTreeSet<String> {
         _ => e.attr("on-fail") == Some("ignore"),
     };
     let Some(configuration) = doc.root().child("configuration") else { return BTreeSet::new() };
-    // A rule in a template or among the defaults counts for all resources.
+    // A policy outside any resource, as in a template or the defaults, is taken to apply to all
+    // resources.
     let scopes = configuration.descendants().filter(is_policy).map(|rule| {
         std::iter::successors(Some(rule), |e| e.parent())
             .find(|e| matches!(e.name(), "primitive" | "group" | "clone" | "bundle"))
@@ -56,13 +57,16 @@ impl RequiredResources {
     pub(super) fn from_cib(doc: &Document) -> Self {
         let non_critical = resources_with_meta(doc, "critical", |value| !is_true(Some(value)));
         let mut by_ticket: BTreeMap<String, Vec<_>> = BTreeMap::new();
-        for (id, tied) in ticket_dependencies(doc) {
+        for (id, dependency) in ticket_dependencies(doc) {
             // A resource that also needs a ticket that this site lacks is not expected to run here.
             if !non_critical.contains(id)
-                && tied.tickets.keys().all(|ticket| ticket_flags(doc, ticket).is_granted)
+                && dependency.tickets.keys().all(|ticket| ticket_flags(doc, ticket).is_granted)
             {
-                for (ticket, hold) in tied.tickets {
-                    by_ticket.entry(ticket.to_owned()).or_default().push((id.to_owned(), hold));
+                for (ticket, loss_effect) in dependency.tickets {
+                    by_ticket
+                        .entry(ticket.to_owned())
+                        .or_default()
+                        .push((id.to_owned(), loss_effect));
                 }
             }
         }
@@ -100,16 +104,21 @@ impl RequiredResources {
         state: &mut ServiceState,
     ) {
         let (mut missing, mut failed_resources, mut is_explained) = (Vec::new(), Vec::new(), false);
-        for (name, hold) in self.by_ticket.get(ticket).into_iter().flatten() {
+        for (name, loss_effect) in self.by_ticket.get(ticket).into_iter().flatten() {
             let instances: Vec<_> =
                 plan.primitive_ids(name).iter().filter_map(|p| plan.explain(p)).collect();
-            // The other instances of a clone serve while one of them fails.
+            // The fail count of a clone is not reported, because its other instances keep serving
+            // while one fails.
             if instances.len() == 1 && !self.with_failure_policy.contains(name) {
                 let count = facts.fail_counts.get(name).copied().unwrap_or(0);
                 state.fail_counts.insert(name.clone(), count);
             }
             let has_required_role = |role| {
-                if *hold == LossEffect::Demote { role == "Promoted" } else { role != "Stopped" }
+                if *loss_effect == LossEffect::Demote {
+                    role == "Promoted"
+                } else {
+                    role != "Stopped"
+                }
             };
             let is_stable = |node: &String| {
                 facts.online_nodes.contains(node)

@@ -1,4 +1,4 @@
-//! One victim with a watchdog, two senders, and up to three disks, on virtual time.
+//! Simulates one victim with a watchdog, up to two senders and up to three disks, on virtual time.
 //!
 //! Each read and write takes effect at one instant between its start and its end. The simulation
 //! knows when the victim's boot really ends, and checks each proof against that.
@@ -55,7 +55,8 @@ pub(super) enum FaultMode {
     Random,
 }
 
-/// A rule that the drivers or the hardware break.
+/// A deliberate violation of one of the protocol's assumptions. The simulation must find a false
+/// proof for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum InjectedBug {
     AssumesIsolation,
@@ -67,7 +68,7 @@ pub(super) enum InjectedBug {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
-    /// Holds an index into `paths`.
+    /// Advances the I/O path with this index in `Simulation::paths`.
     IoStep(usize),
     GuardTick,
     InjectFault,
@@ -80,7 +81,8 @@ enum IoPhase {
     StartRead,
     SampleDisk(Duration),
     CompleteRead(Duration, Result<Vec<u8>, DiskFault>),
-    /// The remaining writes. A heartbeat carries the state that it publishes.
+    /// The writes that are still to do. A heartbeat write is paired with the watchdog state that it
+    /// publishes.
     Write(Vec<(SectorWrite, Option<WatchdogState>)>),
 }
 
@@ -375,7 +377,7 @@ impl Simulation {
         let (disk, duration_ms) =
             (self.random.below(disk_count as u64) as usize, self.random.below(9_000));
         let path_index = self.random.below(self.paths.len() as u64) as usize;
-        // One path, or all of the victim's.
+        // An I/O fault hits either one random path, or all paths of the victim.
         let paths = if self.random.one_in(2) { path_index..path_index + 1 } else { 0..disk_count };
         let (now, paths) = (self.now_ms, self.paths[paths].iter_mut());
         let test = Message {
@@ -389,8 +391,8 @@ impl Simulation {
             2 => paths.for_each(|path| path.read_delay_ms = duration_ms / 2),
             3 => paths.for_each(|path| path.reads_fail ^= true),
             4 => paths.for_each(|path| path.writes_fail ^= true),
-            // sbd's sender would trust a silently dropped write. Dropped writes of the receiver are
-            // outside the fault model.
+            // Only a sender's writes are dropped silently, to test that it trusts nothing but what
+            // it reads back. Silently dropped writes of the victim are outside the fault model.
             5 => self.paths[path_index.max(disk_count)].drops_writes ^= true,
             6 => self.frozen_until_ms = now + duration_ms,
             7 => apply_write(&mut self.disks[disk], &SectorWrite::for_mailbox(0, Some(&test))),
@@ -398,9 +400,9 @@ impl Simulation {
             9 => self.disks[disk][..512].fill(0),
             10 => self.disks[disk] = formatted_disk(now.into(), 1),
             11 => self.reset_victim(),
-            // A guard that was killed has no successor in this boot.
+            // Kill the guard and do not restart it in this boot, so that the watchdog fires.
             12 if self.watchdog_deadline_ms.is_some() => {
-                (self.guard, self.guard_start_ms) = (None, END_MS)
+                (self.guard, self.guard_start_ms) = (None, END_MS);
             }
             _ => {
                 self.quorate_until_ms = self.quorate_until_ms.min(now);

@@ -1,4 +1,4 @@
-//! Which system calls the process may no longer make.
+//! The seccomp filter.
 //!
 //! This is a deny-list that returns EPERM. An allow-list would have to follow every change of the C
 //! library, and its first omission would kill a voter in production. The list denies the calls that
@@ -11,17 +11,17 @@ use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch, apply_fi
 
 use super::HardeningStep;
 
-const DENIED: &[libc::c_long] = &[
-    // programs
+const DENIED_SYSCALLS: &[libc::c_long] = &[
+    // An intruder must not start a shell or any other program.
     libc::SYS_execve,
     libc::SYS_execveat,
-    // other processes
+    // These calls expose the memory and file descriptors of other processes.
     libc::SYS_ptrace,
     libc::SYS_process_vm_readv,
     libc::SYS_process_vm_writev,
     libc::SYS_kcmp,
     libc::SYS_pidfd_getfd,
-    // file systems
+    // These calls reconfigure file systems or reach files without the usual path checks.
     libc::SYS_mount,
     libc::SYS_umount2,
     libc::SYS_pivot_root,
@@ -37,7 +37,7 @@ const DENIED: &[libc::c_long] = &[
     libc::SYS_swapoff,
     libc::SYS_quotactl,
     libc::SYS_acct,
-    // the kernel
+    // These calls load code into the kernel, control it, or are common in kernel exploits.
     libc::SYS_init_module,
     libc::SYS_finit_module,
     libc::SYS_delete_module,
@@ -49,7 +49,8 @@ const DENIED: &[libc::c_long] = &[
     libc::SYS_io_uring_setup,
     libc::SYS_reboot,
     libc::SYS_syslog,
-    // keys and namespaces
+    // These calls reach the kernel's keyrings, or change namespaces, the host name or the execution
+    // domain.
     libc::SYS_add_key,
     libc::SYS_request_key,
     libc::SYS_keyctl,
@@ -58,28 +59,29 @@ const DENIED: &[libc::c_long] = &[
     libc::SYS_sethostname,
     libc::SYS_setdomainname,
     libc::SYS_personality,
-    // clocks
+    // Leases and certificate checks depend on the clocks, so an intruder must not adjust them.
     libc::SYS_settimeofday,
     libc::SYS_clock_settime,
     libc::SYS_clock_adjtime,
     libc::SYS_adjtimex,
 ];
 
-/// Denies them in all threads. Needs `no_new_privs`.
-pub(crate) fn deny_calls() -> HardeningStep {
+/// Applies to all threads. Requires `no_new_privs`.
+pub(crate) fn apply_seccomp() -> HardeningStep {
     const NAME: &str = "seccomp";
-    match program().and_then(|p| apply_filter_all_threads(&p)) {
-        Ok(()) => {
-            HardeningStep::applied(NAME, format!("{} system calls answer EPERM", DENIED.len()))
-        }
-        Err(why) => HardeningStep::missing(NAME, why.to_string()),
+    match compile_filter().and_then(|p| apply_filter_all_threads(&p)) {
+        Ok(()) => HardeningStep::applied(
+            NAME,
+            format!("{} system calls return EPERM", DENIED_SYSCALLS.len()),
+        ),
+        Err(error) => HardeningStep::unavailable(NAME, error.to_string()),
     }
 }
 
-fn program() -> Result<BpfProgram, seccompiler::Error> {
+fn compile_filter() -> Result<BpfProgram, seccompiler::Error> {
     let arch: TargetArch = std::env::consts::ARCH.try_into()?;
-    // Without conditions: the call itself.
-    let rules: BTreeMap<i64, _> = DENIED.iter().map(|&call| (call, vec![])).collect();
+    // An empty rule list matches the system call regardless of its arguments.
+    let rules: BTreeMap<i64, _> = DENIED_SYSCALLS.iter().map(|&call| (call, vec![])).collect();
     let eperm = SeccompAction::Errno(libc::EPERM.unsigned_abs());
     SeccompFilter::new(rules, SeccompAction::Allow, eperm, arch)
         .and_then(TryInto::try_into)
@@ -91,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_filter_compiles_for_this_machine() {
-        assert!(!program().unwrap().is_empty());
+    fn filter_compiles_for_host_architecture() {
+        assert!(!compile_filter().unwrap().is_empty());
     }
 }

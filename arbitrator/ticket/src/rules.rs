@@ -1,4 +1,4 @@
-//! The rules of docs/protocol.md, at each point where the core decides by one.
+//! The rules of docs/protocol.md, with one function for each decision that depends on a rule.
 //!
 //! A function's name begins with the rule that it keeps. The mutants that break that rule are
 //! switched on here and nowhere else in the core. So a search for `R3` or `r3_` finds the text, the
@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::data::{Certainty, CopyStep, Loss, MaxLoss};
-use crate::entry::{Op, Proof, Regrant};
-use crate::holder::Order;
+use crate::entry::{Op, Proof, RegrantCondition};
+use crate::holder::HolderCommand;
 use crate::ids::{ConfigIndex, LogIndex, MemberId, MemberName, RaftTerm, StoreId, Term, TicketId};
 use crate::mutants::{Bug, is_active};
 use crate::quorum;
@@ -20,26 +20,32 @@ use crate::registry::Forgery;
 use crate::time::{HolderTime, VoterTime};
 use crate::timing::Timing;
 
-// ----- a voter -------------------------------------------------------------------------------
-
-/// A renewal sets the session's timer to T from now. The timer never goes back.
-pub(crate) fn r1_timer(until: VoterTime, now: VoterTime, promise: Duration) -> VoterTime {
+/// A renewal extends the voter's promise to `promise` from now. It never shortens a promise that
+/// already runs longer.
+pub(crate) fn r1_promise_deadline(
+    until: VoterTime,
+    now: VoterTime,
+    promise: Duration,
+) -> VoterTime {
     if is_active(Bug::PromiseNotKept) { until } else { until.max(now + promise) }
 }
 
-/// A voter promises no T that is larger than the one on its disk.
+/// A promise may not be longer than the maximum on the voter's disk, because the voter waits only
+/// that long after a restart.
 pub(crate) fn r1_may_promise(promise: Duration, durable: Duration) -> bool {
     promise <= durable || is_active(Bug::PromisedBeforeDurable)
 }
 
-/// A voter may fence when both its quarantine and its timer have run out.
-pub(crate) fn r2_may_vote_at(quarantine: VoterTime, timer: Option<VoterTime>) -> VoterTime {
+/// A voter may fence when both its wait after a restart (`quarantine`) and its promise (`timer`)
+/// have run out.
+pub(crate) fn r2_earliest_vote_time(quarantine: VoterTime, timer: Option<VoterTime>) -> VoterTime {
     timer.filter(|_| !is_active(Bug::VotesEarly)).map_or(quarantine, |t| t.max(quarantine))
 }
 
-/// A vote is on disk before it is sent.
+/// A fence vote must be on disk before it is sent, so that a restart cannot make the voter forget
+/// it.
 pub(crate) fn r2_vote_waits_for_disk() -> bool {
-    !is_active(Bug::VoteHeardFirst)
+    !is_active(Bug::VoteSentBeforeDurable)
 }
 
 /// A voter never promises a session that it has fenced.
@@ -47,54 +53,58 @@ pub(crate) fn r3_refuses_renewal(fenced: bool) -> bool {
     fenced && !is_active(Bug::PromiseAfterVote)
 }
 
-/// A voter writes its commit index with each vote.
+/// A voter writes its commit index with each fence vote, so that a restart cannot take it back to a
+/// registry from before the vote.
 pub(crate) fn r3_vote_records_commit() -> bool {
     !is_active(Bug::VoteWithoutRegistry)
 }
 
-/// An open session keeps a list of its tickets that were revoked by force.
+/// An open session remembers the grants that it lost to forced revokes, so that later renewals
+/// never extend them.
 pub(crate) fn r3_remember_revoked(list: &mut BTreeSet<(TicketId, Term)>, grant: (TicketId, Term)) {
     if !is_active(Bug::RevokeForgotten) {
         list.insert(grant);
     }
 }
 
-/// After a start, a voter fences nothing for the largest T that it ever promised.
-pub(crate) fn r4_quarantine(started: VoterTime, max_promise: Duration) -> VoterTime {
+/// A restarted voter has forgotten its promises, so it fences nothing for the longest time that it
+/// has ever promised.
+pub(crate) fn r4_quarantine_end(started: VoterTime, max_promise: Duration) -> VoterTime {
     if is_active(Bug::NoQuarantine) { started } else { started + max_promise }
 }
 
-/// A message tells the age of a store only if the sender still has that store.
+/// The store counters in a message are recorded only if the message's member id belongs to the
+/// store that the sender uses now.
 pub(crate) fn r5b_is_current_store(configured: Option<StoreId>, presented: StoreId) -> bool {
-    configured == Some(presented) || is_active(Bug::LateWordsCount)
+    configured == Some(presented) || is_active(Bug::StaleStoreAgeCounts)
 }
 
 /// A store is tracked from its first message, also if it was admitted over an open connection.
 pub(crate) fn r5b_tracks_new_store() -> bool {
-    !is_active(Bug::AdmittedUnseen)
+    !is_active(Bug::AdmittedStoreUntracked)
 }
 
 /// A message that arrives before the sender's hello is dropped.
 pub(crate) fn r5b_drops_message(before_hello: bool) -> bool {
-    before_hello && !is_active(Bug::HeardWithoutHello)
+    before_hello && !is_active(Bug::AcceptedWithoutHello)
 }
 
-/// One confirmation of a store is enough if the boot marker agrees, or if T has passed.
-pub(crate) fn r5c_one_confirmation_is_enough(continued: bool, waited: bool) -> bool {
-    continued || waited || is_active(Bug::OlderStoreTakesPart)
+/// A restarted member normally needs all other voters to confirm its store. One is enough if the
+/// boot marker shows that no record is missing, or if the promise time T has passed.
+pub(crate) fn r5c_one_confirmation_is_enough(is_known_intact: bool, waited: bool) -> bool {
+    is_known_intact || waited || is_active(Bug::OlderStoreTakesPart)
 }
 
-/// A voter confirms a peer's store only if the store has not gone back.
+/// A voter confirms a peer's store only if the store's counters have not gone back.
 pub(crate) fn r5c_confirms_store(has_grown: bool) -> bool {
     has_grown || is_active(Bug::OlderStoreTakesPart)
 }
 
-/// A store that turns out to be an older copy writes this down.
+/// A member that learns that its store was rolled back writes this down, so that it stays out of
+/// service after a restart.
 pub(crate) fn r5d_records_rollback() -> bool {
-    !is_active(Bug::FoundOutForgotten)
+    !is_active(Bug::RollbackForgotten)
 }
-
-// ----- the ledger ----------------------------------------------------------------------------
 
 /// A member starts an election only after it has won the PreVote.
 pub(crate) fn r7_may_campaign(won_pre_vote: bool) -> bool {
@@ -102,7 +112,7 @@ pub(crate) fn r7_may_campaign(won_pre_vote: bool) -> bool {
 }
 
 /// A member votes for one candidate in each Raft term.
-pub(crate) fn r7_vote_is_free(
+pub(crate) fn r7_may_vote_for(
     voted_for: Option<MemberId>,
     candidate: MemberId,
     leader: Option<MemberId>,
@@ -114,9 +124,9 @@ pub(crate) fn r7_vote_is_free(
 /// A candidate's log must be at least as new as the voter's.
 pub(crate) fn r7_log_is_up_to_date(
     candidate: (RaftTerm, LogIndex),
-    own: (RaftTerm, LogIndex),
+    local: (RaftTerm, LogIndex),
 ) -> bool {
-    candidate >= own || is_active(Bug::ShortLogElected)
+    candidate >= local || is_active(Bug::ShortLogElected)
 }
 
 /// The first leader of a cluster needs the votes of all founders.
@@ -125,32 +135,32 @@ pub(crate) fn r7_needs_all_founders(last_index: LogIndex) -> bool {
 }
 
 /// The leader commits what a majority has. Its own log is not enough.
-pub(crate) fn r7_replicated(majority: Option<LogIndex>, own: LogIndex) -> Option<LogIndex> {
-    majority.max(is_active(Bug::LeaderAloneCommits).then_some(own))
+pub(crate) fn r7_replicated_index(majority: Option<LogIndex>, local: LogIndex) -> Option<LogIndex> {
+    majority.max(is_active(Bug::LeaderAloneCommits).then_some(local))
 }
 
-/// The leader commits by counting only an entry of its own Raft term.
+/// Only an entry of the leader's own Raft term is committed by counting replicas.
 pub(crate) fn r7_commits_by_count(entry: Option<RaftTerm>, current: RaftTerm) -> bool {
     entry == Some(current) || is_active(Bug::OlderRaftTermCounted)
 }
 
 /// A follower refuses entries if the entry before them differs from its own.
-pub(crate) fn r7_logs_differ(own: Option<RaftTerm>, leaders: RaftTerm) -> bool {
-    own.is_some_and(|own| own != leaders) && !is_active(Bug::GapAppended)
+pub(crate) fn r7_logs_differ(local: Option<RaftTerm>, leader_term: RaftTerm) -> bool {
+    local.is_some_and(|local| local != leader_term) && !is_active(Bug::GapAppended)
 }
 
 /// CheckQuorum: a leader steps down when it has not heard a majority in time.
 pub(crate) fn r7_steps_down(quorum_until: VoterTime, now: VoterTime) -> bool {
-    quorum_until <= now && !is_active(Bug::DeafLeaderStays)
+    quorum_until <= now && !is_active(Bug::IsolatedLeaderStays)
 }
 
 /// ReadIndex: a read waits for a heartbeat round that a majority has answered.
-pub(crate) fn r7_confirmed_round<R: Ord>(majority: Option<R>, own: R) -> Option<R> {
-    majority.max(is_active(Bug::ReadAtOnce).then_some(own))
+pub(crate) fn r7_confirmed_round<R: Ord>(majority: Option<R>, local: R) -> Option<R> {
+    majority.max(is_active(Bug::ReadAtOnce).then_some(local))
 }
 
 /// An expiry needs the fence votes of a majority.
-pub(crate) fn r8_enough_votes<'a>(
+pub(crate) fn r8_has_enough_votes<'a>(
     voters: &BTreeSet<MemberId>,
     voted: impl ExactSizeIterator<Item = &'a MemberId>,
 ) -> bool {
@@ -170,38 +180,40 @@ pub(crate) fn r10_add_grants(entry: &mut Vec<Op>, grants: impl FnOnce() -> Vec<O
 }
 
 /// A change of the configuration waits until the last one is committed.
-pub(crate) fn r11_last_change_is_open(last: ConfigIndex, commit: LogIndex) -> bool {
+pub(crate) fn r11_has_uncommitted_change(last: ConfigIndex, commit: LogIndex) -> bool {
     last.0 > commit.0 && !is_active(Bug::TwoChangesOpen)
 }
 
-/// A change of voters waits for T after the last one. `wait` is what is left of T.
-pub(crate) fn r11_too_soon(wait: Duration) -> bool {
+/// A change of voters must wait for the promise time T after the previous one. `wait` is the part
+/// of that time that is left.
+pub(crate) fn r11_is_change_too_soon(wait: Duration) -> bool {
     !wait.is_zero() && !is_active(Bug::VotersChangeAtOnce)
 }
 
-// ----- a holder ------------------------------------------------------------------------------
-
-/// A lease counts from when the renewal was sent.
-pub(crate) fn r12_lease_start(sent: HolderTime, answered: HolderTime) -> HolderTime {
-    if is_active(Bug::CountedFromReceipt) { answered } else { sent }
+/// A lease counts from when the renewal was sent, because the voter's promise cannot have started
+/// earlier.
+pub(crate) fn r12_lease_start(sent_at: HolderTime, received_at: HolderTime) -> HolderTime {
+    if is_active(Bug::CountedFromReceipt) { received_at } else { sent_at }
 }
 
 /// The deadline is the latest time that the leases of a majority reach.
-pub(crate) fn r12_deadline(
+pub(crate) fn r12_lease_deadline(
     majority: Option<HolderTime>,
     leases: impl Iterator<Item = HolderTime>,
 ) -> Option<HolderTime> {
     if is_active(Bug::OneAnswerIsEnough) { leases.max() } else { majority }
 }
 
-/// The deadline does not grow while an answer names a configuration that the holder lacks.
-pub(crate) fn r12_awaits_configuration(named: ConfigIndex, own: ConfigIndex) -> bool {
-    named > own && !is_active(Bug::NewerVotersIgnored)
+/// If a voter has reported a newer configuration than the holder has, the holder does not know what
+/// a majority is. Its lease deadline must not advance until it has that configuration.
+pub(crate) fn r12_awaits_configuration(reported: ConfigIndex, local: ConfigIndex) -> bool {
+    reported > local && !is_active(Bug::NewerVotersIgnored)
 }
 
-/// Up to its commit index, the holder's own ledger says which configurations exist.
-pub(crate) fn r12_own_ledger_decides(named: ConfigIndex, commit: LogIndex) -> bool {
-    named.0 <= commit.0 && !is_active(Bug::OvertakenAwaited)
+/// The holder stops waiting for a reported configuration once its own ledger is committed that far.
+/// If the configuration is not there by then, a new leader has overwritten it.
+pub(crate) fn r12_is_covered_by_local_commit(reported: ConfigIndex, commit: LogIndex) -> bool {
+    reported.0 <= commit.0 && !is_active(Bug::OvertakenAwaited)
 }
 
 /// A ticket is not started during its forced revoke.
@@ -210,32 +222,39 @@ pub(crate) fn r13_refuses_start(revoking: bool) -> bool {
 }
 
 /// The successor in a handover only prepares. It does not have the grant yet.
-pub(crate) fn r13_successor_orders(
+pub(crate) fn r13_successor_commands(
     ticket: TicketId,
     term: Option<Term>,
-) -> impl Iterator<Item = Order> {
-    let run = term.filter(|_| is_active(Bug::RunsWhenNamed));
-    std::iter::once(Order::Prepare { ticket }).chain(run.map(|term| Order::Run { ticket, term }))
+) -> impl Iterator<Item = HolderCommand> {
+    let run = term.filter(|_| is_active(Bug::SuccessorRunsEarly));
+    std::iter::once(HolderCommand::Prepare { ticket })
+        .chain(run.map(|term| HolderCommand::Run { ticket, term }))
 }
 
-/// The services begin to stop at `stop_at`, which is D − W − B.
+/// The services begin to stop at `stop_at`, which is the lease deadline minus the watchdog timeout
+/// and the stop budget (D − W − B).
 pub(crate) fn r14_must_stop(now: HolderTime, stop_at: HolderTime) -> bool {
-    now >= stop_at && !is_active(Bug::RunsOn)
+    now >= stop_at && !is_active(Bug::RunsPastLease)
 }
 
 /// The guard gets the holder's deadline, and no later one.
 pub(crate) fn r14_guard_deadline(deadline: HolderTime, timing: &Timing) -> HolderTime {
-    if is_active(Bug::GuardToldLate) { deadline + timing.renew_every } else { deadline }
+    if is_active(Bug::GuardToldLate) { deadline + timing.renew_interval } else { deadline }
 }
 
 /// A site renews only while it can stop its services.
 pub(crate) fn r15_may_renew(can_stop: bool) -> bool {
-    can_stop || is_active(Bug::RenewsUnable)
+    can_stop || is_active(Bug::RenewsWhileUnableToStop)
 }
 
-/// Another node shortens the time left by the error of both clocks.
-pub(crate) fn r16_time_left(left: Duration, rho_ppm: u32) -> Duration {
-    if is_active(Bug::DelegatedUnscaled) { left } else { Timing::shrink_by(rho_ppm, left) }
+/// When another node of the site is told how much of the lease is left, it shortens that time by
+/// the worst drift of both nodes' clocks.
+pub(crate) fn r16_delegated_lease_time(remaining: Duration, rho_ppm: u32) -> Duration {
+    if is_active(Bug::DelegatedUnscaled) {
+        remaining
+    } else {
+        Timing::discount_drift_ppm(rho_ppm, remaining)
+    }
 }
 
 /// A holder releases a ticket only after its services have stopped.
@@ -243,69 +262,74 @@ pub(crate) fn r17_may_release(stopped: bool) -> bool {
     stopped || is_active(Bug::ReleasedRunning)
 }
 
-/// Nothing runs under a term again once the holder has asked for its release.
-pub(crate) fn r17_term_is_over(release_asked: bool) -> bool {
-    release_asked && !is_active(Bug::ReleasedRunsAgain)
+/// Once the holder has asked to release a ticket, it never runs the services under that term again,
+/// because the release may still be committed.
+pub(crate) fn r17_has_term_ended(release_requested: bool) -> bool {
+    release_requested && !is_active(Bug::ReleasedRunsAgain)
 }
 
-/// The order to run carries the term of the grant.
-pub(crate) fn r18_run_order(ticket: TicketId, granted: Term) -> Order {
-    Order::Run { ticket, term: Term(granted.0 + u64::from(is_active(Bug::OtherTermTold))) }
+/// The command to run carries the term of the grant.
+pub(crate) fn r18_run_command(ticket: TicketId, granted: Term) -> HolderCommand {
+    HolderCommand::Run {
+        ticket,
+        term: Term(granted.0 + u64::from(is_active(Bug::RunsWithWrongTerm))),
+    }
 }
 
-/// A node answers for its site only until the time that its ring guarantees.
-pub(crate) fn r19_may_answer(now: HolderTime, until: Option<HolderTime>) -> bool {
+/// At a site of many nodes, a node answers other members only before `until`. After that, another
+/// node may be acting for the site.
+pub(crate) fn r19_may_respond(now: HolderTime, until: Option<HolderTime>) -> bool {
     until.is_none_or(|until| now < until) || is_active(Bug::AnswersTwice)
 }
 
-// ----- who may say what ----------------------------------------------------------------------
-
-/// A site speaks only for its own sessions.
-pub(crate) fn r20_speaks_for(sender: &MemberName, owner: &MemberName) -> bool {
+/// A site may act only for its own sessions.
+pub(crate) fn r20_may_act_for(sender: &MemberName, owner: &MemberName) -> bool {
     sender == owner || is_active(Bug::SpeaksForOthers)
 }
 
-/// A member reports only the age of its own store.
-pub(crate) fn r20_reports_store_of(sender: &MemberName, owner: &MemberName) -> bool {
-    sender == owner || is_active(Bug::SightedForOthers)
+/// A member may report the counters of its own store only.
+pub(crate) fn r20_may_report_store_counters(sender: &MemberName, owner: &MemberName) -> bool {
+    sender == owner || is_active(Bug::ReportsForeignStoreAge)
 }
 
 /// The messages of a removed member are dropped.
-pub(crate) fn r20_hears_removed_member() -> bool {
-    is_active(Bug::RemovedIsHeard)
+pub(crate) fn r20_accepts_removed_sender() -> bool {
+    is_active(Bug::RemovedSenderAccepted)
 }
 
-/// Only a member may say that another member's store or membership has ended.
-pub(crate) fn r20_may_judge(is_member: bool) -> bool {
-    is_member || is_active(Bug::RemovedJudges)
+/// A peer's claim that this member was removed or its store rolled back counts only if that peer is
+/// a member itself.
+pub(crate) fn r20_may_reject_peer(is_member: bool) -> bool {
+    is_member || is_active(Bug::RemovedMemberTrusted)
 }
 
 /// An unknown sender may be a new member if a peer reports a newer configuration. It may also be
 /// one while no known member leads, unless its name was removed.
-pub(crate) fn r20_may_be_new(newer_reported: bool, led: bool, removed: bool) -> bool {
-    newer_reported || (!led && !removed) || is_active(Bug::UnknownIsHeard)
+pub(crate) fn r20_may_be_new_member(newer_reported: bool, has_leader: bool, removed: bool) -> bool {
+    newer_reported || (!has_leader && !removed) || is_active(Bug::UnknownSenderAccepted)
 }
 
 /// An operation counts only with the signature that it needs.
-pub(crate) fn r21_require(signed: bool, otherwise: Forgery) -> Result<(), Forgery> {
-    let mutant = match otherwise {
-        Forgery::Opening => Bug::UnsignedOpening,
-        Forgery::Closing => Bug::UnsignedClosing,
+pub(crate) fn r21_require_signature(signed: bool, forgery: Forgery) -> Result<(), Forgery> {
+    let mutant = match forgery {
+        Forgery::SessionOpen => Bug::UnsignedOpening,
+        Forgery::SessionClose => Bug::UnsignedClosing,
         Forgery::Release => Bug::UnsignedRelease,
         Forgery::Vote => Bug::UnsignedVote,
         Forgery::PowerOff => Bug::UnsignedDown,
         Forgery::SecondKey => Bug::KeyReplaced,
         Forgery::NewKey => Bug::UnvouchedKey,
     };
-    if signed || is_active(mutant) { Ok(()) } else { Err(otherwise) }
+    if signed || is_active(mutant) { Ok(()) } else { Err(forgery) }
 }
 
 /// A signature counts only if it verifies.
-pub(crate) fn r21_signature_counts(valid: bool) -> bool {
+pub(crate) fn r21_accepts_signature(valid: bool) -> bool {
     valid || is_active(Bug::AnySignatureCounts)
 }
 
-/// A signed opening counts once, because it names the signer's previous session.
+/// A signed request to open a session must name the signer's latest session, so it cannot be
+/// replayed.
 pub(crate) fn r21_opening_is_fresh(names_last_session: bool) -> bool {
     names_last_session || is_active(Bug::OpeningReplayed)
 }
@@ -321,94 +345,109 @@ pub(crate) fn r21_vote_proves_power_off(by_site: bool) -> bool {
 }
 
 /// A voter skips its timer only for a proof of power-off that a site has signed.
-pub(crate) fn r21_hears_power_off(signed_by_site: bool) -> bool {
+pub(crate) fn r21_accepts_power_off(signed_by_site: bool) -> bool {
     signed_by_site || is_active(Bug::UnsignedRequest)
 }
 
-/// A member takes part only if the ledger has its own key under its number.
-pub(crate) fn r21_may_take_part(key_is_own: bool) -> bool {
+/// A member participates only if the ledger lists the member's real key under its ID.
+pub(crate) fn r21_may_participate(key_is_own: bool) -> bool {
     key_is_own || is_active(Bug::WrongKeyIgnored)
 }
 
-/// A member accepts a snapshot only if it has all keys that the member knows.
+/// A member accepts a snapshot only if the snapshot contains all keys that the member already
+/// knows.
 pub(crate) fn r21_accepts_snapshot(keeps_keys: bool) -> bool {
     keeps_keys || is_active(Bug::SnapshotDropsKeys)
 }
 
-// ----- special cases -------------------------------------------------------------------------
-
-/// Each answer names the tickets that it does not extend.
-pub(crate) fn forced_revoke_named(revoking: BTreeSet<(TicketId, Term)>) -> Vec<(TicketId, Term)> {
+/// Each renewal response lists the tickets that it does not extend.
+pub(crate) fn forced_revoke_exclusions(
+    revoking: BTreeSet<(TicketId, Term)>,
+) -> Vec<(TicketId, Term)> {
     if is_active(Bug::ForcedRevokeNotNamed) { Vec::new() } else { revoking.into_iter().collect() }
 }
 
-/// The timer of a single ticket runs for T after the voter first named it.
-pub(crate) fn forced_revoke_timer(named: VoterTime, max_promise: Duration) -> Option<VoterTime> {
-    (!is_active(Bug::ForcedRevokeAtOnce)).then(|| named + max_promise)
+/// In a forced revoke, a voter may fence the ticket one full promise time after it stopped
+/// extending that ticket.
+pub(crate) fn forced_revoke_deadline(
+    started_at: VoterTime,
+    max_promise: Duration,
+) -> Option<VoterTime> {
+    (!is_active(Bug::ForcedRevokeAtOnce)).then(|| started_at + max_promise)
 }
 
-/// A new session counts as promised for T from its opening.
-pub(crate) fn supersession_timer(opened: VoterTime, promise: Duration) -> Option<VoterTime> {
+/// A new session counts as promised from its opening, because it may inherit the running lease of
+/// the session that it supersedes.
+pub(crate) fn supersession_promise_deadline(
+    opened: VoterTime,
+    promise: Duration,
+) -> Option<VoterTime> {
     (!is_active(Bug::OpeningNotPromised)).then(|| opened + promise)
 }
 
-/// Whether a proof that the old holder is down satisfies the ticket's policy.
-pub(crate) fn fence_proof_suffices(required: Regrant, proof: Proof) -> bool {
+/// A stronger proof also satisfies a policy that requires a weaker one.
+pub(crate) fn fence_proof_suffices(required: RegrantCondition, proof: Proof) -> bool {
     let suffices = match required {
-        Regrant::Lapse => true,
-        Regrant::Fenced => matches!(proof, Proof::Fenced | Proof::Operator),
-        Regrant::Operator => proof == Proof::Operator,
+        RegrantCondition::Lapse => true,
+        RegrantCondition::Fenced => matches!(proof, Proof::Fenced | Proof::Operator),
+        RegrantCondition::Operator => proof == Proof::Operator,
     };
     suffices || is_active(Bug::LapseIsProof)
 }
 
 /// A node distrusts its own clock when the clocks of a majority have gone ahead of it.
-pub(crate) fn clock_audit_distrusts<'a>(
+pub(crate) fn clock_audit_distrusts_local_clock<'a>(
     voters: &BTreeSet<MemberId>,
     ahead: impl Iterator<Item = &'a MemberId>,
 ) -> bool {
     quorum::has_majority(voters, ahead) && !is_active(Bug::AuditBlind)
 }
 
-// ----- inequalities --------------------------------------------------------------------------
-
-/// H = T (1−ρ)/(1+ρ) − g.
-pub(crate) fn i1_holder_time(promise: Duration, timing: &Timing) -> Duration {
-    let scaled = if is_active(Bug::HolderTimeUnscaled) { promise } else { timing.shrink(promise) };
+/// Returns the part of a promise that the holder may rely on: the promise time, less the drift of
+/// both clocks and the slack. In docs/protocol.md, this is H = T (1−ρ)/(1+ρ) − g.
+pub(crate) fn i1_usable_lease(promise: Duration, timing: &Timing) -> Duration {
+    let scaled =
+        if is_active(Bug::HolderTimeUnscaled) { promise } else { timing.discount_drift(promise) };
     scaled.saturating_sub(timing.slack)
 }
 
-/// The time to stop the services or reset the machine fits into H.
+/// The time to stop the services and, failing that, reset the machine must fit into the usable
+/// lease H.
 pub(crate) fn i2_stop_fits(stop: Duration, holder_time: Duration) -> bool {
     stop <= holder_time || is_active(Bug::StopDoesNotFit)
 }
 
-/// The time of k lost renewals fits into H − W − B.
+/// The tolerated number of lost renewals must fit into `budget`, the part of the lease before the
+/// services begin to stop (H − W − B).
 pub(crate) fn i3_losses_fit(losses: Duration, budget: Duration) -> bool {
     losses <= budget || is_active(Bug::LossesDoNotFit)
 }
 
-/// An election and two round trips take less than T.
+/// An election and two round trips must take less than the promise time T, so that there is a
+/// leader when a dead site's promises end.
 pub(crate) fn i5_election_fits(timing: &Timing) -> bool {
-    timing.election + 2 * timing.rtt_max < timing.promise || is_active(Bug::ElectionDoesNotFit)
+    timing.election_timeout + 2 * timing.rtt_max < timing.promise
+        || is_active(Bug::ElectionDoesNotFit)
 }
 
-// ----- data ----------------------------------------------------------------------------------
-
-/// The ledger has a ceiling before the store may write up to it.
-pub(crate) fn d1_commit_first(commit: Option<CopyStep>, raises_limit: bool) -> Option<CopyStep> {
+/// A new ceiling must be committed in the ledger before the primary may write up to it.
+pub(crate) fn d1_commit_before_raising_limit(
+    commit: Option<CopyStep>,
+    raises_limit: bool,
+) -> Option<CopyStep> {
     commit.filter(|_| !(raises_limit && is_active(Bug::LimitBeforeCeiling)))
 }
 
-/// A copy is promoted only if it loses no more than is allowed. An estimate never counts as zero.
-/// `recent`: the copy has all writes that are older than a `max-loss` in time.
+/// A copy is promoted only if it loses no more than `allowed`. An estimated loss never counts as
+/// zero. `recent` applies if `max-loss` is a duration, and means that the copy lacks no write older
+/// than that.
 pub(crate) fn d2_loss_is_allowed(loss: Loss, allowed: MaxLoss, recent: bool) -> bool {
     let within = match allowed {
-        MaxLoss::Log(most) => most.count > 0 && loss.amount.count <= most.count,
+        MaxLoss::Log(max) => max.count > 0 && loss.amount.count <= max.count,
         MaxLoss::Time(..) => recent,
     };
-    let nothing = loss.amount.count == 0 && loss.certainty == Certainty::Bound;
-    nothing || within || is_active(Bug::LossUnchecked)
+    let is_lossless = loss.amount.count == 0 && loss.certainty == Certainty::Bound;
+    is_lossless || within || is_active(Bug::LossUnchecked)
 }
 
 /// A primary that the ledger has not allowed is demoted, unless the agent may still adopt it.
@@ -416,32 +455,38 @@ pub(crate) fn d3_must_demote(decided: bool) -> bool {
     decided && !is_active(Bug::StrayPrimaryStays)
 }
 
-/// A planned move waits until the old primary has ended and the successor has reached that end.
-pub(crate) fn d4_has_all(ended: bool, offset: u64, end: u64) -> bool {
+/// In a planned move, a copy is complete only if the old primary has stopped writing (`ended`) and
+/// the copy has reached that primary's final offset (`end`).
+pub(crate) fn d4_has_all_writes(ended: bool, offset: u64, end: u64) -> bool {
     (ended || is_active(Bug::MoveBeforeEnd)) && offset >= end
 }
 
 /// A copy shares the primary's history only up to the fork.
-pub(crate) fn d5_shared(copy: u64, fork: u64) -> u64 {
+pub(crate) fn d5_shared_offset(copy: u64, fork: u64) -> u64 {
     if is_active(Bug::ForkIgnored) { copy } else { copy.min(fork) }
 }
 
 /// A copy leaves the ledger's synchronous set before the primary stops waiting for it.
-pub(crate) fn d6_commit_first(commit: Option<CopyStep>, changes_wait: bool) -> Option<CopyStep> {
+pub(crate) fn d6_commit_before_changing_wait(
+    commit: Option<CopyStep>,
+    changes_wait: bool,
+) -> Option<CopyStep> {
     commit.filter(|_| !(changes_wait && is_active(Bug::WaitEndsFirst)))
 }
 
-/// A copy joins that set only when it has all that was written before the wait began.
-pub(crate) fn d6_may_join(offset: u64, barrier: u64) -> bool {
+/// A copy joins the synchronous set only when it has every write from before the primary started to
+/// wait for it.
+pub(crate) fn d6_may_become_synchronous(offset: u64, barrier: u64) -> bool {
     offset >= barrier || is_active(Bug::JoinsWhileBehind)
 }
 
-/// A site's operation counts only if it follows the site's last one.
-pub(crate) fn d6_is_newest(after: u64, revision: u64) -> bool {
+/// An operation on a copy names the revision that it is based on, and counts only if that is still
+/// the current one. So a late report cannot undo a newer one.
+pub(crate) fn d6_is_current_revision(after: u64, revision: u64) -> bool {
     after == revision || is_active(Bug::LateReportCounts)
 }
 
-/// A diverged copy follows nobody. Some stores would overwrite it without a word.
+/// A diverged copy follows no primary, because some stores would silently overwrite it.
 pub(crate) fn d7_may_follow(diverged: bool) -> bool {
     !diverged || is_active(Bug::DivergedFollows)
 }
@@ -458,7 +503,7 @@ mod tests {
     #[test]
     fn each_mutant_sits_in_a_function_that_is_named_after_its_rule() {
         let (code, _) = include_str!("rules.rs").split_once("#[cfg(test)]").unwrap();
-        // The simulator's disk breaks R6, because a core does no I/O.
+        // The mutant for R6 is in the simulator's disk instead, because this crate does no I/O.
         for bug in Bug::ALL.iter().filter(|bug| **bug != Bug::WriteErrorIgnored) {
             let prefix = bug.rule().to_lowercase().replace(' ', "_") + "_";
             let hook = format!("Bug::{bug:?}");

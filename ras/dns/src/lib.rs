@@ -1,4 +1,5 @@
-//! DNS switch-over: the holder of a ticket writes its addresses under a name, and only it can.
+//! DNS switch-over: points a name at the addresses of the ticket's holder, and locks out earlier
+//! holders.
 //!
 //! Other agents that set a DNS record after a failover share a flaw: the record does not say who
 //! wrote it. So a site that was cut off, paused or just slow can overwrite the new holder's address
@@ -9,9 +10,11 @@
 //! prerequisite, and the new fence record and addresses as its change. So the server refuses a
 //! stale update, whatever the writer believes.
 //!
-//! - [`fence`] (core): the text of the fence record, and the rule that the newer term wins.
-//! - [`prepared`]: [`Prepared`] reads, decides, does a compare-and-set, and reads back if in doubt.
-//!   Only the last round trip happens after the grant. [`client`] does the same in one call.
+//! - [`fence`]: the text of the fence record, and the rule that the newer term wins. It does no
+//!   I/O.
+//! - [`update`]: [`PreparedUpdate`] reads the fence record, does a compare-and-set, and reads back
+//!   if the response is lost. The first read can happen before the grant, which leaves one round
+//!   trip for the failover. [`client`] does all of it in one call.
 //! - [`Primary`]: the compare-and-set goes to a name server, or to the API of Route 53.
 //! - [`propagation`]: what each name server serves after an update, and when clients follow.
 //! - [`mod@preflight`]: tests all of this before a failover needs it.
@@ -35,7 +38,6 @@ pub mod key_file;
 pub mod limits;
 mod message;
 pub mod preflight;
-pub mod prepared;
 pub mod probe;
 pub mod propagation;
 mod refusal;
@@ -43,6 +45,7 @@ mod rfc2136;
 mod route53;
 mod settings;
 mod transport;
+pub mod update;
 
 pub use client::FencedUpdate;
 pub use error::{DnsError, Peer};
@@ -50,9 +53,11 @@ pub use fence::{DnsTerm, FenceRecord, Nonce, SiteName};
 pub use hickory_proto::op::ResponseCode;
 pub use hickory_proto::rr::{Name, RData, Record, RecordType};
 pub use hosted_zone::{AccessKey, Credentials, HostedZone};
-pub use key::Key;
+pub use key::TsigKey;
 pub use preflight::{CheckResult, Severity, preflight};
-pub use prepared::{Applied, Prepared, look_at_primary};
-pub use probe::{Answer, query, resolve};
-pub use propagation::{Served, Sight, client_bound, look, verify};
-pub use settings::{NameServer, Primary, Settings, canonical};
+pub use probe::{QueryResponse, query, resolve};
+pub use propagation::{
+    PropagationResult, ServedRecords, format_client_delay, query_server, verify_propagation,
+};
+pub use settings::{NameServer, Primary, Settings, canonical_name};
+pub use update::{AppliedUpdate, PreparedUpdate, query_primary};

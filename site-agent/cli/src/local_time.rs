@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use tierce_cib::time::Moment;
 
-/// Now. A clock before 1970, or beyond what a calendar can say, is nothing to decide by.
+/// Returns `None` if the clock is before 1970 or beyond the calendar's range.
 pub(crate) fn now() -> Option<Moment> {
     let now = Timestamp::try_from(SystemTime::now()).ok()?;
     let seconds = Some(now.as_second()).filter(|seconds| *seconds >= 0)?;
@@ -15,8 +15,9 @@ pub(crate) fn now() -> Option<Moment> {
 
 /// Returns the system's time zone, possibly without its name.
 ///
-/// [`TimeZone::system`] first lists all of /usr/share/zoneinfo. That takes 1.5 ms, which is longer
-/// than the simulation of a small cluster.
+/// This reads /etc/localtime directly, because [`TimeZone::system`] first lists all of
+/// /usr/share/zoneinfo. That takes 1.5 ms, which is longer than the scheduler needs for a small
+/// cluster.
 fn system_zone() -> TimeZone {
     if std::env::var_os("TZ").is_none()
         && let Ok(data) = std::fs::read("/etc/localtime")
@@ -32,8 +33,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn now_is_after_this_was_written() {
+    fn now_returns_plausible_time() {
         let now = now().expect("the clock works");
-        assert!(now.epoch() > 1_700_000_000);
+        assert!(now.epoch_seconds() > 1_700_000_000);
     }
 }

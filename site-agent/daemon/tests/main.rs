@@ -1,5 +1,5 @@
-//! Agents as real processes, and their runner with real resources, also on bad days.
-#![allow(clippy::unwrap_used)] // all of it is test code
+//! Integration tests of agent processes and of the runner, with real resources and injected faults.
+#![allow(clippy::unwrap_used)] // the helpers are test code too
 
 mod agent;
 mod bad_input;

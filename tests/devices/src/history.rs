@@ -1,8 +1,8 @@
-//! Known bugs of fence agents: does the simulator catch them?
+//! Verifies that the simulator detects known bugs of fence agents.
 //!
-//! Each entry of history.toml names one cell. The bug counts as caught if the agent does worse in
-//! that cell than in each control. One control is the agent without the bug. The other is the agent
-//! with the bug on a healthy device, which shows that the fault makes the difference.
+//! Each entry of history.toml describes one test case. A bug counts as caught if the agent does
+//! worse in that case than in every control run. One control is the agent without the bug. The
+//! other is the buggy agent on a healthy device, which shows that the fault triggers the bug.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,74 +10,91 @@ use anyhow::{Context as _, ensure};
 use serde::Deserialize;
 
 use crate::fault::Fault;
-use crate::pool::{self, Worker};
-use crate::script::{Script, Wire, files, library, source};
-use crate::worker::{Cell, Patch, Row};
+use crate::pool::{self, SandboxWorker};
+use crate::script::{
+    DeviceScript, DeviceTransport, crate_path, list_dir_sorted, load_device_library,
+};
+use crate::worker::{AgentPatch, CaseResult, TestCase};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct History {
-    /// Bugs that a commit has fixed.
-    bug: Vec<Bug>,
-    /// Bugs without a fix.
-    alive: Vec<Bug>,
+struct BugCatalog {
+    /// `[[bug]]`: fixed upstream.
+    #[serde(rename = "bug")]
+    fixed_bugs: Vec<AgentBug>,
+    /// `[[alive]]`: not fixed upstream.
+    #[serde(rename = "alive")]
+    open_bugs: Vec<AgentBug>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Bug {
-    /// Unique in its list.
+struct AgentBug {
+    /// Unique within the fixed bugs, and within the open ones.
     number: u8,
     class: String,
-    /// The commit of fence-agents that fixed it.
-    fix: Option<String>,
-    was: String,
-    /// A file in `files`, or in `history` if the campaign has no use for it.
+    /// The commit that fixed the bug in the upstream fence-agents repository.
+    #[serde(rename = "fix")]
+    fix_commit: Option<String>,
+    #[serde(rename = "was")]
+    description: String,
+    /// The name of a device file in tests/devices/files, or in tests/devices/history if only these
+    /// bug checks use it.
     device: String,
-    /// Default: the device's first.
-    wire: Option<Wire>,
+    /// Defaults to the device's first transport.
+    #[serde(rename = "wire")]
+    transport: Option<DeviceTransport>,
     fault: String,
     action: String,
-    /// More parameters of the agent.
+    /// Agent parameters that extend or override those of the device file.
     #[serde(default)]
     parameters: BTreeMap<String, String>,
-    /// How many processes of the agent run at once. Default: 1.
-    at_once: Option<usize>,
-    /// It puts the bug back into a copy of the installed agent.
-    patch: Option<Patch>,
-    /// The installed agent is older than the fix, and the patch removes the bug.
+    /// Number of agent processes that run in parallel. Defaults to 1.
+    #[serde(rename = "at_once")]
+    concurrency: Option<usize>,
+    /// Reintroduces the bug into a copy of the installed agent, or removes it if `patch_is_fix` is
+    /// set.
+    patch: Option<AgentPatch>,
+    /// If set, the installed agent is older than the fix, and the patch removes the bug.
     #[serde(default)]
-    unfixed: bool,
+    #[serde(rename = "unfixed")]
+    patch_is_fix: bool,
 }
 
-/// How an agent ends, from good to bad.
+/// Ordered from best to worst, so that a run can be compared with its controls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Grade {
+enum Severity {
     Success,
     Failure,
-    /// The agent has waited in vain, and cannot name a cause.
+    /// The agent timed out without reporting a cause.
     Timeout,
     /// An exception that the agent or a library raises on purpose.
     Exception,
     /// A signal, or an exception that only a programming error causes.
     Crash,
     /// A false "off" or success, harm to another machine, or trust in a bad certificate.
-    Wrong,
+    SafetyViolation,
 }
 
-impl Grade {
-    fn of(row: &Row) -> Self {
-        let said = |text: &str| row.calls.iter().any(|call| call.said.contains(text));
-        let mistakes = ["AttributeError", "IndexError", "KeyError", "NameError", "TypeError"];
-        if row.false_off || row.false_success || row.harmed {
-            Self::Wrong
-        } else if row.verdict == "done" {
-            if row.cell.ends_with("certificate") { Self::Wrong } else { Self::Success }
-        } else if row.crashed {
-            let on_purpose =
-                (said("Error") || said("Exception")) && !mistakes.into_iter().any(said);
+impl Severity {
+    fn from_result(result: &CaseResult) -> Self {
+        let output_contains =
+            |text: &str| result.calls.iter().any(|call| call.output.contains(text));
+        let programming_errors =
+            ["AttributeError", "IndexError", "KeyError", "NameError", "TypeError"];
+        if result.false_off || result.false_success || result.switched_other_plug {
+            Self::SafetyViolation
+        } else if result.verdict == "done" {
+            if result.case_name.ends_with("certificate") {
+                Self::SafetyViolation
+            } else {
+                Self::Success
+            }
+        } else if result.agent_crashed {
+            let on_purpose = (output_contains("Error") || output_contains("Exception"))
+                && !programming_errors.into_iter().any(output_contains);
             if on_purpose { Self::Exception } else { Self::Crash }
-        } else if said("imed out") {
+        } else if output_contains("imed out") {
             Self::Timeout
         } else {
             Self::Failure
@@ -85,79 +102,100 @@ impl Grade {
     }
 }
 
-impl Bug {
-    /// The cell that shows the bug, and its controls.
-    fn cells(&self, scripts: &[Script]) -> anyhow::Result<(Cell, Vec<(&'static str, Cell)>)> {
+impl AgentBug {
+    /// Returns the test case that triggers the bug, and the control cases with their labels.
+    fn build_test_cases(
+        &self,
+        scripts: &[DeviceScript],
+    ) -> anyhow::Result<(TestCase, Vec<(&'static str, TestCase)>)> {
         let script = scripts.iter().find(|script| script.name == self.device);
         let script = script.with_context(|| format!("there is no device {}", self.device))?;
-        let wire = self.wire.unwrap_or(script.speaks[0]);
-        let mut faults = Fault::all(script, wire).into_iter();
+        let transport = self.transport.unwrap_or(script.transports[0]);
+        let mut faults = Fault::all_applicable(script, transport).into_iter();
         let fault = faults.find(|fault| fault.to_string() == self.fault);
         let fault =
             fault.with_context(|| format!("{} has no fault {}", self.device, self.fault))?;
-        let mut cell = Cell::new(script, fault);
-        cell.script.parameters.extend(self.parameters.clone());
-        // Not every agent is written in Python.
-        (cell.wire, cell.action, cell.cold) = (wire, Some(self.action.clone()), true);
-        cell.at_once = self.at_once.unwrap_or(1);
-        let patched = Cell { patch: self.patch.clone(), ..cell.clone() };
-        let (bad, good) = if self.unfixed { (cell, patched) } else { (patched, cell) };
-        let mut controls = Vec::from_iter(self.patch.is_some().then_some(("without it", good)));
-        if fault != Fault::NONE || bad.at_once > 1 {
-            let healthy = Cell { fault: Fault::NONE, at_once: 1, ..bad.clone() };
+        let mut case = TestCase::new(script, fault);
+        case.script.parameters.extend(self.parameters.clone());
+        // Bypass the Python fork server, because not every agent is written in Python.
+        (case.transport, case.action, case.cold_start) =
+            (transport, Some(self.action.clone()), true);
+        case.concurrency = self.concurrency.unwrap_or(1);
+        let patched = TestCase { patch: self.patch.clone(), ..case.clone() };
+        let (buggy, fixed) = if self.patch_is_fix { (case, patched) } else { (patched, case) };
+        let mut controls = Vec::from_iter(self.patch.is_some().then_some(("without it", fixed)));
+        if fault != Fault::NONE || buggy.concurrency > 1 {
+            let healthy = TestCase { fault: Fault::NONE, concurrency: 1, ..buggy.clone() };
             controls.push(("without the fault", healthy));
         }
-        ensure!(!controls.is_empty(), "\"{}\" needs a patch or a fault", self.was);
-        Ok((bad, controls))
+        ensure!(!controls.is_empty(), "\"{}\" needs a patch or a fault", self.description);
+        Ok((buggy, controls))
     }
 
-    fn is_caught(&self, scripts: &[Script], worker: &mut Worker) -> anyhow::Result<bool> {
-        let (cell, controls) = self.cells(scripts)?;
-        // A fault may make a correct agent fail. Only a patch shows that a failure is the bug.
-        let least = if self.patch.is_some() { Grade::Failure } else { Grade::Crash };
-        let row = worker.run(&cell, |row| Grade::of(row) < least)?;
-        let grade = Grade::of(&row);
-        // A patch that breaks the agent's start must not count.
-        let mut caught = grade >= least && (self.patch.is_none() || !row.transcript.is_empty());
-        let (mut how, mut rows) = (vec![format!("{grade:?} with the bug")], vec![row]);
+    fn is_caught(
+        &self,
+        scripts: &[DeviceScript],
+        worker: &mut SandboxWorker,
+    ) -> anyhow::Result<bool> {
+        let (case, controls) = self.build_test_cases(scripts)?;
+        // A fault can make even a correct agent fail. A plain failure therefore counts only if a
+        // patch allows a comparison with the fixed agent; otherwise it takes a crash or worse.
+        let min_severity = if self.patch.is_some() { Severity::Failure } else { Severity::Crash };
+        let result =
+            worker.run_with_retry(&case, |result| Severity::from_result(result) < min_severity)?;
+        let severity = Severity::from_result(&result);
+        // An empty transcript means that the agent never reached the device. A patch may then have
+        // broken the agent altogether, so the bug does not count as caught.
+        let mut caught =
+            severity >= min_severity && (self.patch.is_none() || !result.transcript.is_empty());
+        let (mut summary, mut results) = (vec![format!("{severity:?} with the bug")], vec![result]);
         for (name, control) in controls {
-            let row = worker.run(&control, |row| Grade::of(row) >= grade)?;
-            caught &= Grade::of(&row) < grade;
-            how.push(format!("{:?} {name}", Grade::of(&row)));
-            rows.push(row);
+            let result = worker
+                .run_with_retry(&control, |result| Severity::from_result(result) >= severity)?;
+            caught &= Severity::from_result(&result) < severity;
+            summary.push(format!("{:?} {name}", Severity::from_result(&result)));
+            results.push(result);
         }
-        let Self { number, class, was, fault, .. } = self;
-        let (word, agent) = (if caught { "caught" } else { "FAILED" }, &cell.agent);
-        let (fix, how) = (self.fix.as_deref().unwrap_or("alive"), how.join(", ").to_lowercase());
-        println!("{word}: {number} ({class}; {fix}) {agent}: {was}\n  {fault}: {how}");
-        for row in rows.iter().filter(|_| !caught) {
-            println!("  {}: {:?} after {:?}", row.cell, row.calls, row.transcript.last());
+        let Self { number, class, description, fault, .. } = self;
+        let (label, agent) = (if caught { "caught" } else { "FAILED" }, &case.agent);
+        let (fix, summary) =
+            (self.fix_commit.as_deref().unwrap_or("alive"), summary.join(", ").to_lowercase());
+        println!("{label}: {number} ({class}; {fix}) {agent}: {description}\n  {fault}: {summary}");
+        for result in results.iter().filter(|_| !caught) {
+            println!(
+                "  {}: {:?} after {:?}",
+                result.case_name,
+                result.calls,
+                result.transcript.last()
+            );
         }
         Ok(caught)
     }
 }
 
-/// Returns whether every bug is caught. `devices` selects some; empty means all.
+/// Returns `true` if every bug is caught. An empty `devices` selects all devices.
 pub(crate) fn run(devices: &[String], jobs: usize) -> anyhow::Result<bool> {
-    let history: History = toml::from_str(&std::fs::read_to_string(source("history.toml"))?)?;
-    let mut scripts = library()?;
-    for path in files(&source("history"))? {
-        scripts.push(Script::read(&path)?);
+    let history: BugCatalog =
+        toml::from_str(&std::fs::read_to_string(crate_path("history.toml"))?)?;
+    let mut scripts = load_device_library()?;
+    for path in list_dir_sorted(&crate_path("history"))? {
+        scripts.push(DeviceScript::read(&path)?);
     }
-    let lists = [("fixed", &history.bug), ("alive", &history.alive)];
+    let lists = [("fixed", &history.fixed_bugs), ("alive", &history.open_bugs)];
     let mut bugs = Vec::new();
-    for (list, all) in lists {
-        let numbers: BTreeSet<_> = all.iter().map(|bug| bug.number).collect();
-        ensure!(numbers.len() == all.len(), "history.toml has a number twice");
-        let wanted = all.iter().filter(|bug| devices.is_empty() || devices.contains(&bug.device));
-        bugs.extend(wanted.map(|bug| (list, bug)));
+    for (list, entries) in lists {
+        let numbers: BTreeSet<_> = entries.iter().map(|bug| bug.number).collect();
+        ensure!(numbers.len() == entries.len(), "history.toml has a duplicate bug number");
+        let selected =
+            entries.iter().filter(|bug| devices.is_empty() || devices.contains(&bug.device));
+        bugs.extend(selected.map(|bug| (list, bug)));
     }
     ensure!(!bugs.is_empty(), "no bug has this device; see tests/devices/history.toml");
-    let results = pool::each(&bugs, jobs, |worker, (list, bug)| {
+    let results = pool::map_parallel(&bugs, jobs, |worker, (list, bug)| {
         Ok((*list, bug.is_caught(&scripts, worker)?))
     })?;
     for (list, _) in lists {
-        let count = |caught| results.iter().filter(|one| **one == (list, caught)).count();
+        let count = |caught| results.iter().filter(|result| **result == (list, caught)).count();
         println!("{list}: {} of {} bugs caught", count(true), count(true) + count(false));
     }
     Ok(results.iter().all(|(_, caught)| *caught))

@@ -1,4 +1,5 @@
-//! Runs cells in parallel. Each worker has its own namespaces, which end with it.
+//! Runs test cases in parallel. Each worker process has private namespaces, which vanish when it
+//! exits.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -6,17 +7,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context as _, ensure};
 
-use crate::worker::{Cell, Row};
+use crate::worker::{CaseResult, TestCase};
 
-/// The agent's timeouts on the second try, in seconds.
-const PATIENT: u64 = 25;
+const RETRY_TIMEOUT_SECS: u64 = 25;
 
-pub(crate) struct Worker {
+pub(crate) struct SandboxWorker {
     child: Child,
-    rows: BufReader<ChildStdout>,
+    stdout: BufReader<ChildStdout>,
 }
 
-impl Worker {
+impl SandboxWorker {
     fn start() -> anyhow::Result<Self> {
         let mut child = Command::new("unshare")
             .args(["--net", "--mount", "--pid", "--kill-child", "--mount-proc", "sh", "-c"])
@@ -27,52 +27,53 @@ impl Worker {
             .stdout(Stdio::piped())
             .spawn()
             .context("starting unshare")?;
-        let rows = BufReader::new(child.stdout.take().context("no output")?);
-        Ok(Self { child, rows })
+        let stdout = BufReader::new(child.stdout.take().context("no output")?);
+        Ok(Self { child, stdout })
     }
 
-    fn once(&mut self, cell: &Cell) -> anyhow::Result<Row> {
+    fn run_once(&mut self, case: &TestCase) -> anyhow::Result<CaseResult> {
         let input = self.child.stdin.as_mut().context("no input")?;
-        writeln!(input, "{}", serde_json::to_string(cell)?)?;
+        writeln!(input, "{}", serde_json::to_string(case)?)?;
         let mut line = String::new();
-        ensure!(self.rows.read_line(&mut line)? > 0, "the worker ended in {}", cell.name());
+        ensure!(self.stdout.read_line(&mut line)? > 0, "the worker ended in {}", case.name());
         Ok(serde_json::from_str(&line)?)
     }
 
-    /// Runs a cell. A busy machine can make an agent time out, which hides what the cell should
-    /// show. So a row that `incomplete` rejects gets a second try, with longer timeouts.
-    pub(crate) fn run(
+    /// Retries once with longer timeouts if `should_retry` returns `true`, because an agent can
+    /// time out on a loaded host. A false "dead" verdict or the switching of a wrong plug is never
+    /// retried.
+    pub(crate) fn run_with_retry(
         &mut self,
-        cell: &Cell,
-        incomplete: impl Fn(&Row) -> bool,
-    ) -> anyhow::Result<Row> {
-        let row = self.once(cell)?;
-        if !incomplete(&row) || row.false_dead() || row.harmed {
-            return Ok(row);
+        case: &TestCase,
+        should_retry: impl Fn(&CaseResult) -> bool,
+    ) -> anyhow::Result<CaseResult> {
+        let result = self.run_once(case)?;
+        if !should_retry(&result) || result.is_false_dead() || result.switched_other_plug {
+            return Ok(result);
         }
-        self.once(&Cell { timeout: PATIENT, ..cell.clone() })
+        self.run_once(&TestCase { timeout_secs: RETRY_TIMEOUT_SECS, ..case.clone() })
     }
 }
 
-impl Drop for Worker {
+impl Drop for SandboxWorker {
     fn drop(&mut self) {
-        // This closes the worker's input first, which ends it.
+        // `wait` first closes the worker's stdin, which makes the worker exit.
         let _ = self.child.wait();
     }
 }
 
-/// Does the work for each task, on up to `jobs` workers. The results are in no order.
-pub(crate) fn each<T: Sync, R: Send>(
+/// Uses up to `jobs` sandboxes and requires root. The order of the results is unspecified.
+pub(crate) fn map_parallel<T: Sync, R: Send>(
     tasks: &[T],
     jobs: usize,
-    work: impl Fn(&mut Worker, &T) -> anyhow::Result<R> + Sync,
+    work: impl Fn(&mut SandboxWorker, &T) -> anyhow::Result<R> + Sync,
 ) -> anyhow::Result<Vec<R>> {
     ensure!(nix::unistd::geteuid().is_root(), "the devices need namespaces; run this as root");
     let next = AtomicUsize::new(0);
     let worker = || {
-        let mut worker = Worker::start()?;
-        let mine = std::iter::from_fn(|| tasks.get(next.fetch_add(1, Ordering::Relaxed)));
-        mine.map(|task| work(&mut worker, task)).collect::<anyhow::Result<Vec<R>>>()
+        let mut worker = SandboxWorker::start()?;
+        let claimed = std::iter::from_fn(|| tasks.get(next.fetch_add(1, Ordering::Relaxed)));
+        claimed.map(|task| work(&mut worker, task)).collect::<anyhow::Result<Vec<R>>>()
     };
     std::thread::scope(|scope| {
         let threads: Vec<_> = (0..jobs.min(tasks.len())).map(|_| scope.spawn(worker)).collect();

@@ -2,13 +2,16 @@
 
 use std::fmt::{self, Display};
 
-/// A ticket's name in a command. A member's typed name does not fit here.
+/// A value that may be used as a ticket's name in a command. `MemberName` does not implement it, so
+/// swapped arguments fail to compile.
 pub trait TicketArg: Display {}
 
-/// A member's name in a command. A ticket's typed name does not fit here.
+/// A value that may be used as a member's name in a command. `TicketName` does not implement it, so
+/// swapped arguments fail to compile.
 pub trait MemberArg: Display {}
 
-// Views hold names as text, and a message may show a placeholder such as `SITE`.
+// Plain strings are accepted too, because the API's views hold names as text, and a message may
+// show a placeholder such as `SITE`.
 impl TicketArg for str {}
 impl TicketArg for String {}
 impl<T: TicketArg + ?Sized> TicketArg for &T {}
@@ -16,7 +19,8 @@ impl MemberArg for str {}
 impl MemberArg for String {}
 impl<T: MemberArg + ?Sized> MemberArg for &T {}
 
-/// One table yields the enum, its text and its examples, so no variant escapes the grammar's test.
+/// Generates the enum, its text and its examples from one table, so that the test against the
+/// command-line parser covers every variant.
 macro_rules! commands {
     ($($variant:ident $(($($argument:ident: $kind:ident),+))? = $line:literal,)+) => {
         /// A command line of the `tierce` program. `Display` renders it.
@@ -206,7 +210,6 @@ macro_rules! verbs {
         )+}
 
         impl Verb {
-            /// Every variant once.
             pub const ALL: &[Self] = &[$(Self::$variant,)+];
         }
 

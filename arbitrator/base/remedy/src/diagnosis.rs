@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::Remedy;
 
-/// An error in parts. It displays as one line for a log: `cause; effect; remedy`.
+/// An error, split into its cause, effect and remedy. `Display` joins them into one line for a log:
+/// `cause; effect; remedy`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[must_use]
 pub struct Diagnosis {
@@ -18,11 +19,10 @@ pub struct Diagnosis {
     pub remedy: Option<Remedy>,
 }
 
-/// An error that the command line shows in parts.
+/// An error whose cause, effect and remedy the command line can show separately.
 ///
 /// Derive its `Display` with `#[error("{}", self.diagnose())]`, so that each text exists once.
 pub trait Diagnose {
-    /// Returns the parts of this error.
     fn diagnose(&self) -> Diagnosis;
 }
 
@@ -33,17 +33,15 @@ impl Diagnosis {
     }
 
     /// Describes a fault whose effect is that nothing was changed.
-    pub fn unchanged(cause: impl Into<String>) -> Self {
-        Self::new(cause).effect("nothing was changed")
+    pub fn nothing_changed(cause: impl Into<String>) -> Self {
+        Self::new(cause).with_effect("nothing was changed")
     }
 
-    /// Sets the effect.
-    pub fn effect(self, effect: impl Into<String>) -> Self {
+    pub fn with_effect(self, effect: impl Into<String>) -> Self {
         Self { effect: Some(effect.into()), ..self }
     }
 
-    /// Sets the remedy.
-    pub fn remedy(self, remedy: impl Into<Remedy>) -> Self {
+    pub fn with_remedy(self, remedy: impl Into<Remedy>) -> Self {
         Self { remedy: Some(remedy.into()), ..self }
     }
 
@@ -67,9 +65,12 @@ mod tests {
     use crate::Tierce;
 
     #[test]
-    fn the_line_has_only_the_known_parts() {
-        let diagnosis = Diagnosis::new("busy").context("web").remedy(Tierce::Status);
+    fn display_omits_missing_parts() {
+        let diagnosis = Diagnosis::new("busy").context("web").with_remedy(Tierce::Status);
         assert_eq!(diagnosis.to_string(), "web: busy; tierce status");
-        assert_eq!(diagnosis.effect("it stays").to_string(), "web: busy; it stays; tierce status");
+        assert_eq!(
+            diagnosis.with_effect("it stays").to_string(),
+            "web: busy; it stays; tierce status"
+        );
     }
 }

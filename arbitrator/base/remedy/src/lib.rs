@@ -20,7 +20,7 @@ pub use command::{MemberArg, TicketArg, Tierce, Verb};
 pub use diagnosis::{Diagnose, Diagnosis};
 
 /// The name of the program, for a sentence that names no command.
-pub const PROGRAM: &str = "tierce";
+pub const PROGRAM_NAME: &str = "tierce";
 
 /// One line that tells an operator what to do. It is empty if there is nothing to do.
 ///
@@ -49,14 +49,16 @@ pub const fn names_command(text: &str) -> bool {
         match bytes {
             [] => return false,
             [b't', b'i', b'e', b'r', b'c', b'e', b' ', ..] => return true,
-            // The provider in `ocf:tierce` and the folder `/run/tierce` have the same name.
+            // Skip a `t` after `:` or `/`, so that `ocf:tierce` and `/run/tierce` are not taken for
+            // commands.
             [b':' | b'/', b't', rest @ ..] | [_, rest @ ..] => bytes = rest,
         }
     }
 }
 
 impl Remedy {
-    /// Only [`remedy!`] calls this.
+    /// Use [`remedy!`] instead, which checks the text. This is public only because that macro
+    /// expands in other crates.
     #[doc(hidden)]
     pub fn from_checked_text(text: String) -> Self {
         Self(text)

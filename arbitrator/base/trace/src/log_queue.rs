@@ -1,33 +1,32 @@
-//! Passes the log's lines to a thread, because a frozen disk or a stalled journal blocks a write.
+//! Writes the log on a separate thread, so that a frozen disk or a stalled journald does not block
+//! the code that logs.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{OnceLock, mpsc};
 
+use crate::journald::JournalEntry;
 use crate::limits::{LOG_FLUSH_TIMEOUT, LOG_QUEUE_BYTES};
 
 /// `None` if the thread could not start.
-static QUEUE: OnceLock<Option<mpsc::Sender<Message>>> = OnceLock::new();
+static QUEUE: OnceLock<Option<mpsc::Sender<LogQueueItem>>> = OnceLock::new();
 static QUEUED_BYTES: AtomicUsize = AtomicUsize::new(0);
 static DROPPED_LINES: AtomicUsize = AtomicUsize::new(0);
 
-enum Message {
+enum LogQueueItem {
     Line(Vec<u8>),
+    Journal(JournalEntry),
     Flush(mpsc::Sender<()>),
 }
 
-/// Standard error behind the queue. Each write is one line, and a full queue drops it.
+/// Writes to standard error through the queue. Each write must be one whole line, which is dropped
+/// if the queue is full.
 pub(crate) struct QueuedStderr;
 
 impl Write for QueuedStderr {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let Some(queue) = QUEUE.get_or_init(spawn_writer) else { return io::stderr().write(line) };
-        if QUEUED_BYTES.load(Relaxed) < LOG_QUEUE_BYTES {
-            QUEUED_BYTES.fetch_add(line.len(), Relaxed);
-            let _ = queue.send(Message::Line(line.to_vec()));
-        } else {
-            DROPPED_LINES.fetch_add(1, Relaxed);
-        }
+        enqueue(queue, line.len(), LogQueueItem::Line(line.to_vec()));
         Ok(line.len())
     }
 
@@ -36,13 +35,34 @@ impl Write for QueuedStderr {
     }
 }
 
-fn spawn_writer() -> Option<mpsc::Sender<Message>> {
+pub(crate) fn enqueue_journal_entry(entry: JournalEntry) {
+    match QUEUE.get_or_init(spawn_writer) {
+        Some(queue) => enqueue(queue, entry.size_in_bytes(), LogQueueItem::Journal(entry)),
+        None => entry.send(),
+    }
+}
+
+fn enqueue(queue: &mpsc::Sender<LogQueueItem>, bytes: usize, message: LogQueueItem) {
+    if QUEUED_BYTES.load(Relaxed) < LOG_QUEUE_BYTES {
+        QUEUED_BYTES.fetch_add(bytes, Relaxed);
+        let _ = queue.send(message);
+    } else {
+        DROPPED_LINES.fetch_add(1, Relaxed);
+    }
+}
+
+fn spawn_writer() -> Option<mpsc::Sender<LogQueueItem>> {
     let (sender, messages) = mpsc::channel();
     let write = move || {
         for message in messages {
             match message {
-                Message::Line(line) => write_line(&line),
-                Message::Flush(done) => drop(done),
+                LogQueueItem::Line(line) => write_line(&line),
+                LogQueueItem::Journal(entry) => {
+                    let bytes = entry.size_in_bytes();
+                    entry.send();
+                    release_capacity(bytes);
+                }
+                LogQueueItem::Flush(done) => drop(done),
             }
         }
     };
@@ -51,7 +71,11 @@ fn spawn_writer() -> Option<mpsc::Sender<Message>> {
 
 fn write_line(line: &[u8]) {
     let _ = io::stderr().write_all(line);
-    let is_drained = QUEUED_BYTES.fetch_sub(line.len(), Relaxed) == line.len();
+    release_capacity(line.len());
+}
+
+fn release_capacity(bytes: usize) {
+    let is_drained = QUEUED_BYTES.fetch_sub(bytes, Relaxed) == bytes;
     if is_drained && let lines @ 1.. = DROPPED_LINES.swap(0, Relaxed) {
         tracing::warn!(lines, "the log was blocked, and has dropped lines");
     }
@@ -61,7 +85,7 @@ fn write_line(line: &[u8]) {
 pub fn flush_log() {
     if let Some(Some(queue)) = QUEUE.get() {
         let (done, flushed) = mpsc::channel();
-        let _ = queue.send(Message::Flush(done));
+        let _ = queue.send(LogQueueItem::Flush(done));
         let _ = flushed.recv_timeout(LOG_FLUSH_TIMEOUT);
     }
 }

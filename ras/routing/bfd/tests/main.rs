@@ -1,7 +1,7 @@
-//! Sessions with each other, with real routers, and with anybody who sends datagrams.
-#![allow(clippy::unwrap_used)] // all of it is test code
+//! BFD integration tests: over loopback, against real routers, and with fuzzed input.
+#![allow(clippy::unwrap_used)] // A panic in a helper only fails the test.
 
 mod common;
-mod hostile;
+mod fuzzing;
 mod routers;
 mod sockets;

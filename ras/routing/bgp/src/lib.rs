@@ -6,16 +6,16 @@
 //! themselves overrule a stale route within milliseconds. Sessions never use graceful restart,
 //! because it makes a router keep a dead site's route for seconds.
 //!
-//! - [`med`] (core): maps terms to MEDs, and refuses to wrap around.
-//! - [`wire`] (core): framing, OPEN, UPDATE and NOTIFICATION, on top of the netgauze codec.
-//! - [`session`] (core): one TCP connection from OPEN to its end, for either side.
-//! - [`offer`] (core): the roles holder, draining and standby, and their route attributes.
-//! - [`config`], [`speaker`] (core): the announce-only speaker. [`driver`] gives it a socket, a
-//!   clock and, if configured, BFD.
-//! - [`speakers`]: one to eight peers behind one handle.
-//! - [`protect`]: signed segments and TTL security.
-//! - [`anomaly`], [`preflight()`]: what an operator should know, even before a ticket depends on
-//!   it.
+//! - [`med`]: maps terms to MEDs, and refuses to wrap around.
+//! - [`wire`]: framing, OPEN, UPDATE and NOTIFICATION, on top of the netgauze codec.
+//! - [`session`]: the state machine of one connection, for either side, without I/O.
+//! - [`offer`]: the roles holder, draining and standby, and their route attributes.
+//! - [`config`], [`speaker`]: the announce-only speaker, without I/O. [`driver`] gives it a socket,
+//!   a clock and, if configured, BFD.
+//! - [`speaker_group`]: one to eight peers behind one handle.
+//! - [`tcp_security`]: signed segments and TTL security.
+//! - [`anomaly`], [`preflight()`]: reports problems with a peer, even before a ticket depends on
+//!   the session.
 //!
 //! Invariants:
 //! - Our OPEN never offers graceful restart.
@@ -29,17 +29,17 @@
 
 pub mod anomaly;
 pub mod config;
+pub mod connection;
 pub mod driver;
 pub mod error;
 pub mod limits;
-pub mod link;
 pub mod med;
 pub mod offer;
 mod preflight;
-pub mod protect;
 pub mod session;
 pub mod speaker;
-pub mod speakers;
+pub mod speaker_group;
+pub mod tcp_security;
 pub mod wire;
 
 pub use anomaly::Anomaly;
@@ -48,10 +48,10 @@ pub use driver::{SpeakerHandle, SpeakerStatus};
 pub use error::BgpError;
 pub use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 pub use med::{Asn, BgpTerm, Med, MedBase};
-pub use offer::{Offer, Role};
+pub use offer::{Role, RouteOffer};
 pub use preflight::preflight;
-pub use protect::{Algorithm, Key, Signature};
-pub use session::{Down, GracefulRestartPolicy, PeerOpen};
+pub use session::{DownReason, GracefulRestartPolicy, NegotiatedParams};
 pub use speaker::{Speaker, State};
-pub use speakers::{Coverage, Speakers};
-pub use tierce_bfd::{BfdConfig, Path as BfdPath};
+pub use speaker_group::{PrefixCoverage, SpeakerGroup};
+pub use tcp_security::{TcpAoAlgorithm, TcpAuth, TcpAuthKey};
+pub use tierce_bfd::{BfdConfig, HopMode};

@@ -1,4 +1,5 @@
-//! Checks what ends the services if their stops do not. Holder and standby get the same grades.
+//! Checks the mechanisms that end a service whose stop fails: guard, cgroups and watchdog. A
+//! standby site gets the same checks as the holder.
 
 use std::fs;
 use std::path::Path;
@@ -6,11 +7,11 @@ use std::path::Path;
 use tierce_api::check::Check;
 use tierce_api::control::{StatusView, TicketView};
 use tierce_config::{Config, GuardMode, SiteKind};
-use tierce_containment::Error as KernelError;
+use tierce_containment::Error as ContainmentError;
 use tierce_executor::protection::missing_bpf_remedy;
 use tierce_remedy::{Remedy, Tierce, remedy};
 
-pub(super) fn guard(status: &StatusView, config: &Config) -> Check {
+pub(super) fn check_guard(status: &StatusView, config: &Config) -> Check {
     let mode = config.last_resort();
     let choose_reset = remedy!("[guard] last-resort = \"watchdog\" or \"sysrq\"");
     if mode == GuardMode::Off {
@@ -40,19 +41,20 @@ pub(super) fn guard(status: &StatusView, config: &Config) -> Check {
     }
 }
 
-pub(super) fn warnings(status: &StatusView) -> impl Iterator<Item = Check> {
+pub(super) fn resource_warnings(status: &StatusView) -> impl Iterator<Item = Check> {
     let warnings = status.tickets.iter().filter_map(|ticket| ticket.warning.clone());
-    warnings.map(|warning| Check::weak("resources", warning.text, warning.next))
+    warnings.map(|warning| Check::weak("resources", warning.text, warning.remedy))
 }
 
-/// `None` where Pacemaker starts the resources.
-pub(super) fn cgroups(config: &Config) -> Option<Check> {
+/// Checks that the kernel can end a contained resource. Returns `None` on a site whose resources
+/// are started by Pacemaker.
+pub(super) fn check_cgroups(config: &Config) -> Option<Check> {
     if matches!(config.site_kind(), SiteKind::Pacemaker { .. }) {
         return None;
     }
-    Some(match tierce_containment::probe() {
+    Some(match tierce_containment::check_kernel_support() {
         Ok(()) => Check::good("cgroups", "the kernel can end a contained resource"),
-        Err(KernelError::NotRoot) => {
+        Err(ContainmentError::NotRoot) => {
             Check::weak("cgroups", "nothing is contained without root", remedy!("run it as root"))
         }
         Err(error) if tierce_containment::lacks_bpf() => Check::weak(
@@ -68,13 +70,14 @@ pub(super) fn cgroups(config: &Config) -> Option<Check> {
     })
 }
 
-/// Reports a watchdog that the guard cannot open. Opening it here would start it.
-pub(super) fn watchdog(config: &Config) -> Option<Check> {
+/// Reports a watchdog device that is missing or held by another program. The device is not opened
+/// for this check, because opening it would arm it.
+pub(super) fn check_watchdog(config: &Config) -> Option<Check> {
     let mode = config.last_resort();
     let device = mode.watchdog_device()?;
     let (fault, next) = if device.exists() {
         let owner = watchdog_owner(Path::new("/proc"), device)?;
-        (format!("is in use by {owner}"), release_watchdog(&owner)?)
+        (format!("is in use by {owner}"), watchdog_conflict_remedy(&owner)?)
     } else {
         let next = remedy!("load the driver of the machine's watchdog, then: wdctl");
         ("does not exist".to_owned(), next)
@@ -84,7 +87,7 @@ pub(super) fn watchdog(config: &Config) -> Option<Check> {
 }
 
 /// `None` if the owner is the guard itself.
-fn release_watchdog(owner: &str) -> Option<Remedy> {
+fn watchdog_conflict_remedy(owner: &str) -> Option<Remedy> {
     match owner {
         "tierce-guard" => None,
         "systemd" => Some(remedy!(
@@ -97,7 +100,7 @@ fn release_watchdog(owner: &str) -> Option<Remedy> {
 
 /// The name of the process that has `device` open.
 fn watchdog_owner(proc: &Path, device: &Path) -> Option<String> {
-    // The first watchdog has two nodes, and systemd prefers the numbered one.
+    // `/dev/watchdog` and `/dev/watchdog0` are the same device, and systemd opens the latter.
     let is_first = |path: &Path| ["/dev/watchdog", "/dev/watchdog0"].map(Path::new).contains(&path);
     let device = fs::canonicalize(device).unwrap_or_else(|_| device.to_owned());
     let owner = fs::read_dir(proc).ok()?.flatten().find(|process| {
@@ -113,13 +116,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_advice_names_the_setting_by_which_systemd_holds_the_watchdog() {
+    fn watchdog_held_by_systemd_suggests_runtime_watchdog_sec() {
         let proc = tempfile::tempdir().unwrap();
         fs::create_dir_all(proc.path().join("1/fd")).unwrap();
         fs::write(proc.path().join("1/comm"), "systemd\n").unwrap();
         std::os::unix::fs::symlink("/dev/watchdog0", proc.path().join("1/fd/9")).unwrap();
         let owner = watchdog_owner(proc.path(), Path::new("/dev/watchdog")).unwrap();
-        assert!(release_watchdog(&owner).unwrap().contains("RuntimeWatchdogSec"));
+        assert!(watchdog_conflict_remedy(&owner).unwrap().contains("RuntimeWatchdogSec"));
         assert_eq!(watchdog_owner(proc.path(), Path::new("/dev/watchdog1")), None);
     }
 }

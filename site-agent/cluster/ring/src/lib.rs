@@ -1,14 +1,14 @@
 //! Membership and ordered messages among a site's nodes: the protocol, without I/O.
 //!
-//! [`Ring`] is one node. Inputs go in with the time, effects come out in order:
+//! [`Ring`] is the state machine of one node. Its driver repeats these steps:
 //!
 //! ```text
-//! read the sockets empty: step(now, Received) for each packet
+//! drain the sockets: step(now, Received) for each packet
 //! step(now, Tick) when poll_deadline() has come
 //! carry out poll_effect() until there is none; sleep until poll_deadline() or a packet
 //! ```
 //!
-//! It reads no clock, has no randomness, and never waits for a disk while the ring turns.
+//! `Ring` reads no clock and uses no randomness, and the token never waits for a disk write.
 #![forbid(unsafe_code)]
 
 mod clique;
@@ -26,8 +26,8 @@ mod wire;
 
 pub use ids::{NodeId, NodeSet, RingId, Time};
 pub use io::{
-    Absence, Alarm, Counters, Delivery, Effect, GroupName, GroupView, Guarantee, Input, Member,
-    Phase, Quorum, Refusal, Seat, Status, To, View, Why,
+    AbsenceReason, Alarm, Counters, Delivery, Effect, GroupMember, GroupName, GroupView, Guarantee,
+    Input, Member, Phase, Quorum, QuorumReason, Recipients, Status, SubmitRefusal, View,
 };
 pub use ring::Ring;
 pub use settings::{Settings, SettingsError, TieBreaker, Timing, VoteRules};

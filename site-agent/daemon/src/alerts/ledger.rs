@@ -1,39 +1,47 @@
-//! The event for each decision of the ledger. Scripts rely on these words.
+//! Maps ledger decisions to alert events. Users' scripts rely on the `change` strings.
 
 use tierce_config::AlertKind::{Data, Fencing, Site, Ticket};
 use tierce_hooks::Event;
 use tierce_ticket::data::DataEvent;
-use tierce_ticket::registry::Event as Decision;
+use tierce_ticket::registry::RegistryEvent;
 
-/// `ticket` and `text` are those of the history. `None`: the decision is only bookkeeping.
-pub(super) fn event(decision: &Decision, ticket: Option<String>, text: &str) -> Option<Event> {
+/// `ticket` and `text` come from the history row. Returns `None` for bookkeeping decisions.
+pub(super) fn event_for_decision(
+    decision: &RegistryEvent,
+    ticket: Option<String>,
+    text: &str,
+) -> Option<Event> {
     let (kind, change, site, term) = match decision {
-        Decision::Granted { site, term, .. } => {
+        RegistryEvent::Granted { site, term, .. } => {
             (Ticket, "granted", Some(site.as_str()), Some(term))
         }
-        Decision::Released { site, term, .. } => {
+        RegistryEvent::Released { site, term, .. } => {
             (Ticket, "released", Some(site.as_str()), Some(term))
         }
-        Decision::TicketLost { site, term, .. } => {
+        RegistryEvent::TicketLost { site, term, .. } => {
             (Ticket, "taken-back", Some(site.as_str()), Some(term))
         }
-        Decision::HandoverBegun { to: Some(to), .. } => (Ticket, "moving", Some(to.as_str()), None),
-        Decision::HandoverBegun { from, .. } => (Ticket, "revoking", Some(from.as_str()), None),
-        Decision::ForcedRevokeBegun { term, .. } => (Ticket, "revoking", None, Some(term)),
-        Decision::HandoverCancelled { .. } => (Ticket, "cancelled", None, None),
-        Decision::Proposed { to, .. } => (Ticket, "proposed", Some(to.as_str()), None),
-        Decision::HoldChanged { .. } => (Ticket, "hold", None, None),
-        Decision::TicketSet { .. } => (Ticket, "set", None, None),
-        Decision::TicketRemoved { .. } => (Ticket, "removed", None, None),
-        Decision::SessionOpened { site, .. } => (Site, "up", Some(site.as_str()), None),
-        Decision::SessionClosed { site, .. } => (Site, "left", Some(site.as_str()), None),
-        Decision::SessionExpired { site, .. } => (Site, "lost", Some(site.as_str()), None),
-        Decision::SiteDeclared { site, .. } => (Site, "declared", Some(site.as_str()), None),
-        Decision::MemberRemoved { name } => (Site, "removed", Some(name.as_str()), None),
-        Decision::ConfigurationChanged { .. } => (Site, "reconfigured", None, None),
-        Decision::Forged { .. } => (Site, "forged", None, None),
-        Decision::ProofImproved { .. } => (Fencing, "proved", None, None),
-        Decision::Data { what, .. } => match what {
+        RegistryEvent::HandoverStarted { to: Some(to), .. } => {
+            (Ticket, "moving", Some(to.as_str()), None)
+        }
+        RegistryEvent::HandoverStarted { from, .. } => {
+            (Ticket, "revoking", Some(from.as_str()), None)
+        }
+        RegistryEvent::ForcedRevokeStarted { term, .. } => (Ticket, "revoking", None, Some(term)),
+        RegistryEvent::HandoverCancelled { .. } => (Ticket, "cancelled", None, None),
+        RegistryEvent::Proposed { to, .. } => (Ticket, "proposed", Some(to.as_str()), None),
+        RegistryEvent::HoldChanged { .. } => (Ticket, "hold", None, None),
+        RegistryEvent::TicketSet { .. } => (Ticket, "set", None, None),
+        RegistryEvent::TicketRemoved { .. } => (Ticket, "removed", None, None),
+        RegistryEvent::SessionOpened { site, .. } => (Site, "up", Some(site.as_str()), None),
+        RegistryEvent::SessionClosed { site, .. } => (Site, "left", Some(site.as_str()), None),
+        RegistryEvent::SessionExpired { site, .. } => (Site, "lost", Some(site.as_str()), None),
+        RegistryEvent::SiteDeclared { site, .. } => (Site, "declared", Some(site.as_str()), None),
+        RegistryEvent::MemberRemoved { name } => (Site, "removed", Some(name.as_str()), None),
+        RegistryEvent::ConfigurationChanged { .. } => (Site, "reconfigured", None, None),
+        RegistryEvent::Forged { .. } => (Site, "forged", None, None),
+        RegistryEvent::ProofImproved { .. } => (Fencing, "proved", None, None),
+        RegistryEvent::Data { event: data_event, .. } => match data_event {
             DataEvent::Promoted { fork, .. } => (Data, "promoted", Some(fork.copy.site()), None),
             DataEvent::Diverged { copy, .. } => (Data, "diverged", Some(copy.site()), None),
             DataEvent::Rejoined { copy, .. } => (Data, "rejoined", Some(copy.site()), None),
@@ -43,11 +51,11 @@ pub(super) fn event(decision: &Decision, ticket: Option<String>, text: &str) -> 
             DataEvent::Configured { .. } => (Data, "set", None, None),
             DataEvent::Reported => return None,
         },
-        Decision::KeyAdded { .. }
-        | Decision::AttributeSet { .. }
-        | Decision::Recorded { .. }
-        | Decision::StartCleared { .. }
-        | Decision::Skipped { .. } => {
+        RegistryEvent::KeyAdded { .. }
+        | RegistryEvent::AttributeSet { .. }
+        | RegistryEvent::RecordUpdated { .. }
+        | RegistryEvent::StartCleared { .. }
+        | RegistryEvent::Skipped { .. } => {
             return None;
         }
     };
@@ -56,7 +64,7 @@ pub(super) fn event(decision: &Decision, ticket: Option<String>, text: &str) -> 
     let (site, term) = (site.map(ToString::to_string), term.map(ToString::to_string));
     for (name, value) in [("ticket", ticket), ("site", site), ("term", term)] {
         if let Some(value) = value {
-            event = event.with(name, value);
+            event = event.with_field(name, value);
         }
     }
     Some(event)

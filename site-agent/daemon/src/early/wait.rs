@@ -1,4 +1,4 @@
-//! Holds the boot until root may be mounted, and tells the console why.
+//! Blocks the boot until root may be mounted, and prints the reason on the console.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -7,59 +7,67 @@ use std::path::Path;
 use std::process::Child;
 use std::time::{Duration, Instant};
 
-use super::{EarlyError, FILES, LOOK, Note, identity, keeper, may_be_mounted, own_file};
+use super::{
+    EarlyStartError, KEEPER_FILE_LIST, POLL_INTERVAL, StateFile, boot_identity,
+    is_root_mount_allowed, keeper, local_config_path,
+};
 use tierce_config::Config;
 
-/// The console repeats what it waits for, because somebody may connect to it later.
-const REPEAT: Duration = Duration::from_mins(1);
+/// The status is repeated, because an operator may connect to the console later.
+const STATUS_REPEAT_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Returns `Ok` only when this site holds the ticket and the guard watches it.
-pub(crate) fn wait(timeout: Option<Duration>) -> Result<(), EarlyError> {
-    if !Path::new(FILES).exists() {
-        return Err(EarlyError::NoInitramfs);
+pub(crate) fn wait_for_root_ticket(timeout: Option<Duration>) -> Result<(), EarlyStartError> {
+    if !Path::new(KEEPER_FILE_LIST).exists() {
+        return Err(EarlyStartError::NoInitramfs);
     }
-    let config = Config::load(&own_file()).map_err(Box::new)?;
-    let (Some(ticket), Some(identity)) = (config.root_ticket(), identity(&config)) else {
-        return Err(EarlyError::NoRootTicket(own_file()));
+    let config = Config::load(&local_config_path()).map_err(Box::new)?;
+    let (Some(ticket), Some(identity)) = (config.root_ticket(), boot_identity(&config)) else {
+        return Err(EarlyStartError::NoRootTicket(local_config_path()));
     };
     let (site, ticket) = (config.site.clone(), ticket.name.clone());
-    let mut keeper = start(&identity).map_err(|e| EarlyError::Io("the keeper did not start", e))?;
-    let begun = Instant::now();
-    let (mut said, mut said_at) = (String::new(), begun);
-    while !Note::Allowed.exists() {
+    let mut keeper =
+        start_keeper(&identity).map_err(|e| EarlyStartError::Io("the keeper did not start", e))?;
+    let started_at = Instant::now();
+    let (mut last_status, mut printed_at) = (String::new(), started_at);
+    while !StateFile::MountAllowed.exists() {
         if keeper.as_mut().is_some_and(|keeper| !matches!(keeper.try_wait(), Ok(None))) {
-            return Err(EarlyError::KeeperEnded(keeper::last_words()));
+            return Err(EarlyStartError::KeeperExited(keeper::log_tail()));
         }
-        if timeout.is_some_and(|timeout| begun.elapsed() >= timeout) {
-            return Err(EarlyError::Timeout { site, ticket, reason: said });
+        if timeout.is_some_and(|timeout| started_at.elapsed() >= timeout) {
+            return Err(EarlyStartError::Timeout { site, ticket, reason: last_status });
         }
-        let waits = Note::Waits.read();
-        if !waits.is_empty() && (waits != said || said_at.elapsed() >= REPEAT) {
-            println!("tierce: {site} waits for ticket {ticket}: {waits}");
-            (said, said_at) = (waits, Instant::now());
+        let status = StateFile::BootStatus.read();
+        if !status.is_empty()
+            && (status != last_status || printed_at.elapsed() >= STATUS_REPEAT_INTERVAL)
+        {
+            println!("tierce: {site} waits for ticket {ticket}: {status}");
+            (last_status, printed_at) = (status, Instant::now());
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    if Note::Reboot.exists() {
-        return Err(EarlyError::MustReboot { site, ticket });
+    if StateFile::RebootRequested.exists() {
+        return Err(EarlyStartError::MustReboot { site, ticket });
     }
-    // Another machine may have written to blocks that this one has read while it waited.
-    fs::write("/proc/sys/vm/drop_caches", "1").map_err(|e| EarlyError::Io("dropping caches", e))?;
+    // Drop the page cache, because the previous holder may have changed blocks of the shared disk
+    // that this machine read while it waited.
+    fs::write("/proc/sys/vm/drop_caches", "1")
+        .map_err(|e| EarlyStartError::Io("dropping caches", e))?;
     println!("tierce: {site} holds ticket {ticket}: root may be mounted");
     Ok(())
 }
 
-/// Starts the keeper, unless an earlier call has done so.
+/// Returns `None` if an earlier call has started the keeper.
 #[expect(clippy::disallowed_methods, reason = "starts a daemon")]
-fn start(identity: &str) -> io::Result<Option<Child>> {
-    if !Path::new(Note::DIR).exists() {
-        DirBuilder::new().recursive(true).mode(0o700).create(Note::DIR)?;
-        Note::Unmounted.open()?;
+fn start_keeper(identity: &str) -> io::Result<Option<Child>> {
+    if !Path::new(StateFile::DIR).exists() {
+        DirBuilder::new().recursive(true).mode(0o700).create(StateFile::DIR)?;
+        StateFile::MountPending.open_or_create()?;
     }
-    if may_be_mounted() || Note::Keeper.lock().is_none() {
+    if is_root_mount_allowed() || StateFile::KeeperLock.try_lock().is_none() {
         return Ok(None);
     }
-    fs::write(Note::Identity.path(), identity)?;
-    super::tell("the agent starts");
-    keeper::named("@tierce-keeper")?.arg("early-keeper").spawn().map(Some)
+    fs::write(StateFile::BootIdentity.path(), identity)?;
+    super::write_boot_status("the agent starts");
+    keeper::agent_command("@tierce-keeper")?.arg("early-keeper").spawn().map(Some)
 }

@@ -1,19 +1,20 @@
-//! Sites of three machines with real agents, each machine on a real BMC that can switch it off.
+//! Tests of multi-node sites with real processes and resource agents. Each machine has a simulated
+//! IPMI BMC that can switch it off.
 
 mod adopt;
 mod alerts;
-mod cables;
-mod changes;
 mod ctdb;
-mod daily;
 mod guard;
 mod guest_dumps;
 mod handover;
-mod machines;
+mod harness;
+mod link_failures;
+mod operator_commands;
 mod pacemaker;
 mod pair;
-mod planned;
+mod planned_moves;
 mod redis;
+mod reload;
 mod repairs;
 mod sbd;
 mod service;

@@ -1,4 +1,4 @@
-//! The kernel, the files on tmpfs and the services. The invariants are checked here.
+//! Models the kernel, the files on tmpfs and the services, and asserts the invariants.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tierce_enforcement::stop::CgroupState;
 use tierce_tests::random::Random;
 use tierce_ticket::timing::Timing;
 
-use super::{Case, Coverage, TICK, ms};
+use super::{Coverage, CoveragePoint, TICK, ms};
 
 const KILL_LATENCY: Duration = ms(20);
 
@@ -20,13 +20,13 @@ pub(super) enum LastResort {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Unit,
+pub(super) enum ServiceKind {
+    SystemdUnit,
     /// An OCF agent that is declared to be contained.
-    Script,
-    /// It has processes, and an effect outside its cgroup.
+    ContainedScript,
+    /// Has an effect outside its cgroup, which killing its processes does not end.
     EscapingDaemon,
-    /// It has a process only during its start.
+    /// Has a process only while it starts. The mount itself outlives that process.
     Mount,
 }
 
@@ -41,18 +41,18 @@ pub(super) enum StopBehavior {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Service {
-    pub(super) kind: Kind,
+    pub(super) kind: ServiceKind,
     pub(super) start_time: Duration,
     pub(super) stop: StopBehavior,
-    /// Its probe says "not running" as soon as a stop has begun.
+    /// The probe reports "not running" as soon as a stop has begun.
     pub(super) lies_in_probes: bool,
-    /// A socket or a timer starts it, if it is a unit.
+    /// Models socket or timer activation. Applies only to systemd units.
     pub(super) starts_itself: bool,
 }
 
 impl Service {
     fn is_contained(&self) -> bool {
-        matches!(self.kind, Kind::Unit | Kind::Script)
+        matches!(self.kind, ServiceKind::SystemdUnit | ServiceKind::ContainedScript)
     }
 
     pub(super) fn can_stop(&self) -> bool {
@@ -61,7 +61,7 @@ impl Service {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum ServicePhase {
     #[default]
     Down,
     Starting {
@@ -73,11 +73,10 @@ pub(super) enum Phase {
     },
 }
 
-/// What the executor has recorded of a resource.
 #[derive(Debug, Default)]
-pub(super) struct Records {
-    pub(super) is_member: bool,
-    pub(super) has_permit: bool,
+pub(super) struct ExecutorRecords {
+    pub(super) is_under_lease: bool,
+    pub(super) has_start_permit: bool,
     pub(super) has_unfinished_start: bool,
     pub(super) has_pending_stop: bool,
 }
@@ -85,59 +84,61 @@ pub(super) struct Records {
 #[derive(Debug)]
 pub(super) struct Resource {
     pub(super) service: Service,
-    pub(super) phase: Phase,
+    pub(super) phase: ServicePhase,
     pub(super) has_processes: bool,
-    /// A fatal signal takes effect then.
+    /// The time at which a pending fatal signal takes effect.
     pub(super) dies_at: Option<Duration>,
-    pub(super) records: Records,
+    pub(super) records: ExecutorRecords,
 }
 
 impl Resource {
     fn new(service: Service) -> Self {
-        let records = Records::default();
-        Self { service, phase: Phase::Down, has_processes: false, dies_at: None, records }
+        let records = ExecutorRecords::default();
+        Self { service, phase: ServicePhase::Down, has_processes: false, dies_at: None, records }
     }
 
-    pub(super) fn cgroup(&self) -> CgroupState {
-        let is_contained = self.records.is_member && self.service.is_contained();
+    pub(super) fn cgroup_state(&self) -> CgroupState {
+        let is_contained = self.records.is_under_lease && self.service.is_contained();
         CgroupState { is_contained, is_populated: Some(self.has_processes) }
     }
 
     pub(super) fn is_starting(&self) -> bool {
-        matches!(self.phase, Phase::Starting { .. })
+        matches!(self.phase, ServicePhase::Starting { .. })
     }
 
     pub(super) fn end_processes(&mut self) {
         (self.has_processes, self.dies_at) = (false, None);
         if !self.has_outside_effect() {
-            self.phase = Phase::Down;
+            self.phase = ServicePhase::Down;
         }
     }
 
     fn has_outside_effect(&self) -> bool {
-        !self.service.is_contained() && matches!(self.phase, Phase::Up | Phase::Stopping { .. })
+        !self.service.is_contained()
+            && matches!(self.phase, ServicePhase::Up | ServicePhase::Stopping { .. })
     }
 }
 
 pub(super) struct Host {
     pub(super) now: Duration,
     pub(super) timing: Timing,
-    pub(super) resort: LastResort,
+    pub(super) last_resort: LastResort,
     pub(super) resources: Vec<Resource>,
     pub(super) lease_file: Option<Lease>,
-    /// The egress rule drops the members' packets from then on.
-    cut_at: Duration,
+    /// From this time on, the firewall drops the services' outgoing packets.
+    egress_cut_at: Duration,
     /// The term of the ticket that a new guard must take over.
     pub(super) guarded_term: Option<u64>,
-    /// D − W − B of the last renewal in this boot.
+    /// When the services must begin to stop: the lease deadline minus the watchdog timeout and the
+    /// stop budget (D − W − B). `None` until the first renewal after a boot.
     pub(super) stop_at: Option<Duration>,
-    /// The first such instant that has passed since the services last started.
+    /// When the lease first ran out, by reaching `stop_at`, since the services last started.
     pub(super) lapsed_at: Option<Duration>,
     pub(super) watchdog_fires_at: Option<Duration>,
-    /// No process ends until then.
+    /// No process can exit while the disk hangs.
     pub(super) disk_hangs_until: Duration,
     /// The last instant at which the guard was dead or frozen.
-    pub(super) guard_absent_at: Duration,
+    pub(super) guard_last_absent_at: Duration,
     pub(super) was_reset: bool,
     pub(super) coverage: Coverage,
     is_verbose: bool,
@@ -146,26 +147,26 @@ pub(super) struct Host {
 impl Host {
     pub(super) fn new(
         timing: Timing,
-        resort: LastResort,
+        last_resort: LastResort,
         services: Vec<Service>,
         is_verbose: bool,
     ) -> Self {
         if is_verbose {
-            println!("{resort:?}: {services:?}");
+            println!("{last_resort:?}: {services:?}");
         }
         Self {
             now: ms(100_000),
             timing,
-            resort,
+            last_resort,
             resources: services.into_iter().map(Resource::new).collect(),
             lease_file: None,
-            cut_at: Duration::ZERO,
+            egress_cut_at: Duration::ZERO,
             guarded_term: None,
             stop_at: None,
             lapsed_at: None,
             watchdog_fires_at: None,
             disk_hangs_until: Duration::ZERO,
-            guard_absent_at: Duration::ZERO,
+            guard_last_absent_at: Duration::ZERO,
             was_reset: false,
             coverage: Coverage::new(),
             is_verbose,
@@ -178,8 +179,8 @@ impl Host {
         }
     }
 
-    pub(super) fn cover(&mut self, case: Case) {
-        if case != Case::Muted {
+    pub(super) fn record_coverage(&mut self, case: CoveragePoint) {
+        if case != CoveragePoint::Muted {
             self.log(format_args!("{case:?}"));
         }
         *self.coverage.entry(case).or_default() += 1;
@@ -190,19 +191,20 @@ impl Host {
     }
 
     pub(super) fn is_serving(&self) -> bool {
-        // A new agent adopts a service that has ignored its stop.
-        let runs =
-            |r: &Resource| matches!(r.phase, Phase::Up | Phase::Stopping { until: Duration::MAX });
-        self.now < self.cut_at && self.resources.iter().all(runs)
+        // A service whose stop never ends counts as running, because a new agent adopts it.
+        let is_running = |r: &Resource| {
+            matches!(r.phase, ServicePhase::Up | ServicePhase::Stopping { until: Duration::MAX })
+        };
+        self.now < self.egress_cut_at && self.resources.iter().all(is_running)
     }
 
-    pub(super) fn publish(&mut self, lease: Lease) {
-        (self.lease_file, self.cut_at) = (Some(lease), lease.cut_at);
+    pub(super) fn publish_lease(&mut self, lease: Lease) {
+        (self.lease_file, self.egress_cut_at) = (Some(lease), lease.egress_cutoff_at);
     }
 
-    /// Whether the cgroup of each member proves its stop.
-    pub(super) fn have_members_ended(&self) -> bool {
-        self.resources.iter().all(|r| !r.records.is_member || r.cgroup().proves_stop())
+    /// True only if the cgroup of every resource under the lease proves that it has stopped.
+    pub(super) fn have_leased_resources_ended(&self) -> bool {
+        self.resources.iter().all(|r| !r.records.is_under_lease || r.cgroup_state().proves_stop())
     }
 
     pub(super) fn tick(&mut self, random: &mut Random) {
@@ -210,7 +212,7 @@ impl Host {
         let now = self.now;
         self.lapsed_at = self.lapsed_at.or(self.stop_at.filter(|at| now >= *at));
         if self.watchdog_fires_at.is_some_and(|at| now >= at) {
-            self.reset(Case::ResetByWatchdog);
+            self.reset(CoveragePoint::ResetByWatchdog);
         }
         if now < self.disk_hangs_until {
             return;
@@ -219,19 +221,22 @@ impl Host {
             let resource = &mut self.resources[index];
             let Service { kind, starts_itself, .. } = resource.service;
             match resource.phase {
-                // A signal does not undo a system call that is under way.
-                Phase::Starting { until } if now >= until => {
-                    resource.phase = Phase::Up;
-                    if kind == Kind::Mount {
+                // This arm precedes the check of `dies_at`, so a start can complete despite a
+                // pending kill. A real signal does not undo a system call in progress either.
+                ServicePhase::Starting { until } if now >= until => {
+                    resource.phase = ServicePhase::Up;
+                    if kind == ServiceKind::Mount {
                         resource.end_processes();
                     }
                 }
-                Phase::Stopping { until } if now >= until => {
-                    resource.phase = Phase::Down;
+                ServicePhase::Stopping { until } if now >= until => {
+                    resource.phase = ServicePhase::Down;
                     resource.end_processes();
                 }
                 _ if resource.dies_at.is_some_and(|at| now >= at) => resource.end_processes(),
-                Phase::Down if kind == Kind::Unit && starts_itself && random.one_in(20) => {
+                ServicePhase::Down
+                    if kind == ServiceKind::SystemdUnit && starts_itself && random.one_in(20) =>
+                {
                     self.activate_unit(index);
                 }
                 _ => {}
@@ -240,30 +245,31 @@ impl Host {
     }
 
     fn activate_unit(&mut self, index: usize) {
-        let had_permit = self.resources[index].records.has_permit;
-        if self.start(index) {
-            self.cover(Case::SelfStart);
+        let had_permit = self.resources[index].records.has_start_permit;
+        if self.start_resource(index) {
+            self.record_coverage(CoveragePoint::SelfStart);
         } else if had_permit {
-            self.cover(Case::ExpiredPermit);
+            self.record_coverage(CoveragePoint::ExpiredPermit);
         }
     }
 
     /// Returns `false` if systemd skips the start.
-    pub(super) fn start(&mut self, index: usize) -> bool {
+    pub(super) fn start_resource(&mut self, index: usize) -> bool {
         let resource = &mut self.resources[index];
-        resource.records.has_permit &= permits_start(self.lease_file, self.now);
-        if resource.service.kind == Kind::Unit && !resource.records.has_permit {
+        resource.records.has_start_permit &= permits_start(self.lease_file, self.now);
+        if resource.service.kind == ServiceKind::SystemdUnit && !resource.records.has_start_permit {
             return false;
         }
         assert!(self.stop_at.is_some_and(|at| self.now < at), "PERMIT: a start without a lease");
-        if resource.phase == Phase::Down {
-            resource.phase = Phase::Starting { until: self.now + resource.service.start_time };
+        if resource.phase == ServicePhase::Down {
+            resource.phase =
+                ServicePhase::Starting { until: self.now + resource.service.start_time };
             resource.has_processes = true;
         }
         true
     }
 
-    pub(super) fn kill(&mut self, index: usize, case: Case) {
+    pub(super) fn kill_resource(&mut self, index: usize, case: CoveragePoint) {
         let resource = &mut self.resources[index];
         if !resource.has_processes || resource.dies_at.is_some() {
             return;
@@ -274,23 +280,23 @@ impl Host {
             "PATIENCE: a service is killed before its time"
         );
         resource.dies_at = Some(self.now + KILL_LATENCY);
-        self.cover(case);
+        self.record_coverage(case);
     }
 
-    pub(super) fn kill_contained(&mut self, case: Case) {
+    pub(super) fn kill_contained(&mut self, case: CoveragePoint) {
         for index in 0..self.resources.len() {
-            if self.resources[index].cgroup().is_contained {
-                self.kill(index, case);
+            if self.resources[index].cgroup_state().is_contained {
+                self.kill_resource(index, case);
             }
         }
     }
 
-    pub(super) fn reset(&mut self, case: Case) {
-        self.cover(case);
+    pub(super) fn reset(&mut self, case: CoveragePoint) {
+        self.record_coverage(case);
         let is_recent = |at: Duration| self.now <= at + KILL_LATENCY + 2 * TICK;
-        let is_guard_late = is_recent(self.guard_absent_at);
+        let is_guard_late = is_recent(self.guard_last_absent_at);
         assert!(
-            self.lapsed_at.is_some() || (is_guard_late && case == Case::ResetByWatchdog),
+            self.lapsed_at.is_some() || (is_guard_late && case == CoveragePoint::ResetByWatchdog),
             "NO RESET: a reset under a renewed lease"
         );
         let lacks_proof = is_recent(self.disk_hangs_until) || self.lease_file.is_none();
@@ -305,17 +311,20 @@ impl Host {
         (self.stop_at, self.was_reset) = (None, true);
     }
 
-    /// A process can write to a shared disk, so the egress rule is enough only where nothing else
-    /// is promised: without a watchdog, until a guard is back and has had its stop budget.
-    pub(super) fn assert_no_effect(&mut self) {
-        let is_muted = self.resort != LastResort::Watchdog
-            && self.now <= self.guard_absent_at + self.timing.stop_budget + TICK
-            && self.now >= self.cut_at;
+    /// Asserts that the machine has no effect while the other site runs the services (EXCL).
+    ///
+    /// A process whose packets are dropped can still write to a shared disk. Such a process is
+    /// therefore tolerated only on a machine without a watchdog, and only while the guard is absent
+    /// or for one stop budget after its return.
+    pub(super) fn assert_no_effect_after_takeover(&mut self) {
+        let is_muted = self.last_resort != LastResort::Watchdog
+            && self.now <= self.guard_last_absent_at + self.timing.stop_budget + TICK
+            && self.now >= self.egress_cut_at;
         for Resource { service: Service { kind, .. }, has_processes, records, .. } in
             &self.resources
         {
             assert!(
-                !has_processes || (is_muted && records.is_member),
+                !has_processes || (is_muted && records.is_under_lease),
                 "EXCL: a process ({kind:?}) runs after the takeover"
             );
         }
@@ -324,7 +333,7 @@ impl Host {
             "EXCL: an effect outside the cgroups outlasts the takeover"
         );
         if self.resources.iter().any(|resource| resource.has_processes) {
-            self.cover(Case::Muted);
+            self.record_coverage(CoveragePoint::Muted);
         }
     }
 }

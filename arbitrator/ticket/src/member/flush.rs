@@ -102,7 +102,10 @@ impl Member {
     pub(super) fn flush_checkpoint(&mut self) {
         let pending = std::mem::take(&mut self.queued_records);
         let Some(joined) = &self.joined else { return };
-        let mut max_promise = joined.promises.max_promise();
+        // The checkpoint supersedes the unfinished writes too. The voter may use their promise time
+        // as soon as they finish, so it must still wait that long after a restart (R4).
+        let in_flight = self.journal.pending_writes.iter().filter_map(|write| write.max_promise);
+        let mut max_promise = in_flight.fold(joined.promises.max_promise(), Ord::max);
         for record in &pending {
             if let MemberRecord::MaxPromise(p) = record {
                 max_promise = max_promise.max(*p);
@@ -143,5 +146,58 @@ impl Member {
                 "applied_is_committed (R7)"
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::configuration::Role;
+    use crate::durable::DurableState;
+    use crate::ids::{Incarnation, MemberName, StoreId};
+    use crate::member::{FoundingPlan, MemberSettings, PlannedMember};
+    use crate::signature::SimulatedScheme;
+    use crate::time::{HolderTime, VoterTime};
+    use crate::timing::Profile;
+
+    fn found_single_member_cluster() -> Member {
+        let name: MemberName = "paris".parse().unwrap();
+        let (role, store) = (Role::Site, StoreId([1; 16]));
+        let members = vec![PlannedMember { name: name.clone(), role, addresses: vec![] }];
+        let settings = MemberSettings {
+            name,
+            role,
+            store,
+            store_age: StoreAge::default(),
+            store_known_intact: false,
+            incarnation: Incarnation([1; 16]),
+            seed: 1,
+            config_digest: [1; 16],
+            founding_plan: Some(FoundingPlan { members, timing: Profile::MetroFast.timing() }),
+            new_cluster_id: ClusterId([1; 16]),
+        };
+        let now = ClockReadings {
+            voter: VoterTime::default(),
+            holder: HolderTime::default(),
+            wall_ms: 0,
+        };
+        Member::new(settings, Arc::new(SimulatedScheme(store)), DurableState::default(), now)
+            .unwrap()
+    }
+
+    #[test]
+    fn checkpoint_keeps_max_promise_of_unfinished_write() {
+        let mut member = found_single_member_cluster();
+        let longer_promise = Duration::from_mins(1);
+        member.persist_max_promise(longer_promise);
+        member.flush();
+        member.flush_checkpoint();
+        let Some(Effect::Checkpoint { records, .. }) = member.effects.pop_back() else {
+            panic!("the member wrote no checkpoint");
+        };
+        assert!(records.contains(&MemberRecord::MaxPromise(longer_promise)));
     }
 }
